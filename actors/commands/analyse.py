@@ -105,7 +105,7 @@ def exceedances(limits_path: str | None, **given: Any) -> None:
     exceedance_compliance (times and hours a year). With --follow the exceedances of hourly limits alone.
     """
     with _analytics():
-        from cluster.spark.jobs.limits import load_limits
+        from cluster.readings.limits import load_limits
 
         limits = load_limits(limits_path)
     _run("exceedances", given, limits=limits)
@@ -194,7 +194,7 @@ def report(
     """
     operations = None if transitions is None else operations_in(transitions)
     with _analytics():
-        from cluster.spark.jobs.limits import load_limits
+        from cluster.readings.limits import load_limits
         from cluster.spark.jobs.options import JobOptions, folder_of
 
         options = JobOptions(

@@ -16,8 +16,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
+from cluster.readings.limits import Limit, Limits
 from cluster.spark.jobs import delay, exceedances, interest, running, series, store, tables, topk
-from cluster.spark.jobs.limits import Limit, Limits
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import ReadingColumns, readings
 from tests.spark import made

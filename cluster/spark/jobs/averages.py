@@ -15,7 +15,7 @@ from __future__ import annotations
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from cluster.spark.jobs.limits import Averaging, Coverage
+from cluster.readings.limits import Averaging, Coverage
 
 HOURS_A_DAY = 24  # but for those on which the clocks change
 HOUR_S = 3_600

@@ -22,9 +22,9 @@ from pyspark.sql import DataFrame, SparkSession, Window
 from pyspark.sql import functions as F
 
 from cluster.errors import ConfigError
+from cluster.readings.limits import Averaging, Limits
 from cluster.spark.jobs.averages import hour_periods, hourly_means, periods
 from cluster.spark.jobs.closing import closing
-from cluster.spark.jobs.limits import Averaging, Limits
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
 from cluster.spark.jobs.readings import followed, readings

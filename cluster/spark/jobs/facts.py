@@ -11,9 +11,9 @@ from pyspark import StorageLevel
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from cluster.readings.limits import Limits
 from cluster.readings.madrid import QUANTITIES
 from cluster.spark.jobs import delay, exceedances, interest, series, topk
-from cluster.spark.jobs.limits import Limits
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS, readings
 

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from cluster.errors import ConfigError
-from cluster.spark.jobs.limits import Limits
+from cluster.readings.limits import Limits
 from cluster.spark.jobs.readings import ReadingColumns
 
 Positive = Annotated[float, Meta(gt=0)]

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from pathlib import Path
 
+from cluster.readings.limits import Limit
 from cluster.spark.jobs import figures
 from cluster.spark.jobs.facts import Compliance, Facts, Phase, length_of
 from cluster.spark.jobs.figures import GRADES, name_of
-from cluster.spark.jobs.limits import Limit
 from cluster.spark.jobs.svg import number
 
 STYLE = Path(__file__).with_name("report.css")

@@ -1,13 +1,7 @@
 """From rows of the matched output to readings: what, where, when, how much.
 
-A publication whose attribute `quantity` names another attribute, as those of Madrid's files do, is one reading; one
-without is a reading for each of its numbers, those in ReadingColumns aside. Integers count as numbers. An attribute
-that is no number, absent or null gives no reading. A station may have a number for a name.
-
-Time. A reading's own time is its attribute `time`: a number of seconds since 1970 (or of milli-, micro- or nanoseconds:
-no two of these give a date in the same three thousand years) or text as ISO 8601 has it, of UTC unless it says
-otherwise. Without one it is the publisher's, else when it was accepted. A time that lies more than `ahead_s` after the
-acceptance is that of a wrong clock, and counts as absent. `Times` tells how many there were.
+The rules are those of `cluster.readings.reading`, here as Spark's columns. `Times` tells how many publications had no
+time of their own.
 
 Where the time stamps the end of what was measured, as with Madrid's hours, midnight still belongs to the day before: so
 `moment`, by which readings are put into hours and days, lies a microsecond before it. `local` is that moment on the
@@ -17,12 +11,13 @@ clock of the time zone, for days and hours of the day.
 from __future__ import annotations
 
 from functools import reduce
-from typing import Literal
 
 import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
+from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import number, text
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
@@ -35,29 +30,6 @@ TIMES = "times"
 MAPS = ("numbers", "integers", "strings")
 ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
 """Text with a date; Spark would take a time alone for one of today."""
-
-
-class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
-    """Which attributes hold what.
-
-    others:   numbers that are no measurement, passed over where `quantity` does not say which attribute is.
-    timezone: in which days and hours of the day are meant; a name of the IANA database.
-    stamps:   whether a reading's time is the end or the beginning of what was measured.
-    ahead_s:  how far after its acceptance a reading's time may lie.
-    """
-
-    station: str = "station"
-    quantity: str = "quantity"
-    time: str = "time"
-    latitude: str = "lat"
-    longitude: str = "lon"
-    others: tuple[str, ...] = ("altitude", "station_id")
-    timezone: str = "UTC"
-    stamps: Literal["end", "start"] = "end"
-    ahead_s: int = 3_600
-
-
-MADRID_COLUMNS = ReadingColumns(timezone="Europe/Madrid")
 
 
 class Times(msgspec.Struct, frozen=True):
@@ -109,7 +81,7 @@ def _micros(value: Column) -> Column:
 
 
 def event_time(columns: ReadingColumns) -> Column:
-    """Return a publication's time, as the module says."""
+    """Return a publication's time, by the rules of `cluster.readings.reading`."""
     times = (own_time(columns), F.col("time_published"))
     return F.coalesce(*(F.when(~_is_ahead(time, columns), time) for time in times), F.col("time_accepted"))
 

@@ -28,10 +28,10 @@ from actors.commands.analyse_options import Duration, operations_in, subscriptio
 from actors.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
+from cluster.readings.limits import Limits, load_limits
 from cluster.spark.jobs import exceedances, figures, interest, page, running, svg, tables
 from cluster.spark.jobs.delay import EpochSeen, ViewChanges, phases, transitions
 from cluster.spark.jobs.facts import Day, Facts
-from cluster.spark.jobs.limits import Limits, load_limits
 from cluster.spark.jobs.options import JobOptions, folder_of
 from cluster.spark.jobs.readings import ReadingColumns
 from tests.spark.rows import make_row
