@@ -1,6 +1,6 @@
 """Taherian's worked examples of state-based publish/subscribe (Cambridge TR 739, 2009), in this language.
 
-Her windows hold both ends, ours the older end alone; where that changes a time, the test says so.
+The thesis's windows hold both ends, ours the older end alone; where that changes a time, the test says so.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def test_rooms_have_states_of_their_own() -> None:
 
 
 def test_a_fire_lasts_while_one_sensor_burns() -> None:
-    """Her outer scope ends at 4, though u is still at 32: it counts the first exit, this the last."""
+    """The thesis's outer scope ends at 4, though u is still at 32: it counts the first exit, this the last."""
     burning = [(1, "x", 31), (2, "u", 32), (3, "x", 33), (4, "x", 29), (5, "u", 33), (6, "u", 30), (7, "v", 35)]
     told = play("when how_many(sensor, temp > 30) >= 1 per all", [(t, {"sensor": s, "temp": x}) for t, s, x in burning])
     assert changes(told) == ["entered 1", "left 6", "entered 7"]
@@ -83,7 +83,7 @@ def test_a_dead_stream_does_not_keep_a_condition() -> None:
 
 
 def test_a_window_holds_its_older_end_alone() -> None:
-    """A value each second from 0 to 60: 30 in 30 s, where hers has 31."""
+    """A value each second from 0 to 60: 30 in 30 s, where the thesis has 31."""
     told = play("show sum(x), mean(x), max(x) within 30s", [(time, {"x": 1}) for time in range(61)])
     assert told[-1].values == {"x_sum": 30, "x_mean": 1.0, "x_max": 1}
 
@@ -128,3 +128,70 @@ def test_redundant_sensors_tell_once() -> None:
     dusk: list[Reading] = [(second, {"sensor": second, "lux": 5}) for second in range(10)]
     dawn: list[Reading] = [(100 + second, {"sensor": second, "lux": 500}) for second in range(10)]
     assert changes(play("when lux < 10 until lux > 100 per all", dusk + dawn)) == ["entered 0", "left 100"]
+
+
+def test_without_last_two_sources_are_not_joined() -> None:
+    """The weakness that the thesis admits of its state filters: 9 and 10 are false alarms, as the shaft is cold."""
+    values = [480, 25, 520, 530, 24, 500, 499, 510, 19, 510, 18]
+    readings = [(time, {"methane" if value > 100 else "temp": value}) for time, value in enumerate(values)]
+    told = play("when methane > 500 until methane < 500 or temp < 20 per all", readings)
+    assert numbers(told) == ["entered #2", "left #6", "entered #7", "left #8", "entered #9", "left #10"]
+    assert play("when methane > 500 and temp > 20 per all", readings) == []
+
+
+def test_a_lasting_condition_is_told_once_and_a_quota_in_each_period() -> None:
+    """The thesis's interval filter counts from the last match, and gives minutes 0, 33, 66, 99; periods are fixed."""
+    readings = [(60 * minute, {"temp": 11}) for minute in range(0, 121, 3)]
+    assert changes(play("when temp > 10 per all", readings)) == ["entered 0"]
+    assert [time / 60 for time, _ in given(play("at_most 1 within 30m", readings))] == [0, 30, 60, 90, 120]
+    stamped = [(time, {"minute": time // 60}) for time, _ in readings]
+    told = play("only minute - told(minute) > 30 per all", stamped)
+    assert [time / 60 for time, _ in given(told)] == [0, 33, 66, 99]
+
+
+def test_a_condition_delivers_the_reading_to_the_byte() -> None:
+    reading = {"temp": -0.5, "place": "Peñalara", "serial": 2**63}
+    (told,) = play("when temp < 0 per all", [(0, reading)])
+    assert told.arrival.payload == arrival_of(0, 0, reading).payload
+
+
+def test_each_road_begins_and_ends_its_own_jam() -> None:
+    loops = [(80, 7, 3), (80, 8, 2), (80, 9, 2.4), (95, 7, 3), (95, 8, 2), (95, 9, 2.8), (101, 8, 9)]
+    speeds = [(50, 7, 5), (85, 8, 3), (90, 7, 7), (92, 9, 6), (101, 9, 30), (101, 9, 40)]
+    readings = [(time, {"road": road, "speed": value}) for time, road, value in speeds]
+    readings += [(time, {"road": road, "occ": value}) for time, road, value in [(65, 7, 0), *loops]]
+    rule = "when mean(occ, 30) > 2.5 and mean(speed, 60) < 7 until mean(speed, 60) > 15 per road"
+    told = play(rule, sorted(readings, key=lambda one: one[0]), until=103)
+    assert list(zip(changes(told), keys(told), strict=True)) == [
+        ("entered 95", (7,)),
+        ("entered 95", (9,)),
+        ("left 101", (9,)),
+        ("entered 101", (8,)),
+    ]
+
+
+def test_a_condition_on_two_conditions_does_not_flap() -> None:
+    """The readings are what two defined conditions publish."""
+    inputs = [(10, "full", "entered"), (12, "slow", "entered"), (20, "slow", "left")]
+    inputs += [(30, "slow", "entered"), (40, "slow", "left")]
+    readings = [(time, {"condition": name, "what": what, "road": 7}) for time, name, what in inputs]
+    told = play("when how_many(condition, what == 'entered') == 2 per road", readings)
+    assert changes(told) == ["entered 12", "left 20", "entered 30", "left 40"]
+
+
+def test_a_condition_can_end_when_heartbeats_stop() -> None:
+    """The window must be longer than the 11 s between heartbeats, so the end comes a second after the thesis's 45."""
+    readings = [(time, {"speed": 5}) for time in (12, 23, 34, 50)]
+    told = play("when last(speed) < 7 and count(speed, 12) > 0 per all", readings, until=55)
+    assert changes(told) == ["entered 12", "left 46", "entered 50"]
+
+
+@pytest.mark.parametrize("temps", [(10, 20), (20, 10)])
+def test_readings_of_one_moment_are_merged_in_either_order(temps: tuple[int, int]) -> None:
+    (told,) = play("show mean(temp) every 1s", [(5, {"temp": temp}) for temp in temps])
+    assert told.values == {"temp_mean": 15}
+
+
+def test_a_reading_behind_the_clock_is_taken_and_flagged_late() -> None:
+    told = play("only x > 0 ordered at x late 3s", [(100, {"x": time}) for time in (7, 5, 9, 4, 20)])
+    assert [(one.at_us / SECOND, one.late) for one in told] == [(5, False), (4, True), (7, False), (9, False)]
