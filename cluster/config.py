@@ -10,6 +10,7 @@ the table in `configs/README.md` are made from it, so it speaks of the YAML file
 from __future__ import annotations
 
 import difflib
+import ipaddress
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -415,6 +416,79 @@ class OutputSettings(Settings, frozen=True):
     grace_s: Annotated[float, Meta(ge=0)] = 60.0
 
 
+class WebReadings(Settings, frozen=True):
+    """The attributes that make a publication a reading on the map, and the time zone in which the page shows times."""
+
+    station: str = "station"
+    quantity: str = "quantity"
+    time: str = "time"
+    latitude: str = "lat"
+    longitude: str = "lon"
+    timezone: str = "UTC"
+
+
+class WebHistory(Settings, frozen=True):
+    """What the web page's charts are drawn from. raw_days: for how many days single readings are kept."""
+
+    raw_days: Positive = 31
+
+
+class WebSettings(Settings, frozen=True):
+    """The web page: a live map for visitors, and a console for operators.
+
+    enabled: false has `kittiwake up` start no web process.
+    host: The address to listen on. Other than loopback needs TLS or `insecure`.
+    port: 0 takes any free port. null takes 7380, or any free port where that is taken.
+    tls: `{certificate: FILE, key: FILE}`; null takes `client_port.tls` if `host` is not loopback.
+    insecure: `no-tls` serves plain HTTP on any host, for a proxy in front that has TLS.
+    names: Host names under which the page is served, besides `localhost` and IP addresses.
+    proxies: Addresses or networks of proxies whose `X-Forwarded-For` is believed.
+    embed: Sites that may show the map in a frame, such as `https://city.example`.
+    user: Whom the page logs in as, if the cluster has users. Visitors see what this user may receive.
+    password_file: A file with that user's secret; null takes `web.secret` in the data directory.
+    ca: A file with the authorities that the page trusts for the cluster's certificate; null trusts the certificate in
+        `client_port.tls`.
+    title: The page's heading.
+    readings: Which attributes hold what, and the time zone of the page.
+    limits: A file like `limits.yaml`; null takes that one.
+    quantities: What visitors can choose; empty offers all that have a limit.
+    outline: The map's background: a GeoJSON file, `madrid` or `laro`; null takes one of these two if the stations lie
+        in it.
+    tiles: Map tiles, as `https://tiles.example/{z}/{x}/{y}.png`.
+    credit: A line below the map that names the sources of data and tiles.
+    history: For how many days charts have single readings; hourly means stay.
+    grafana: A URL that the console links to.
+    viewers: Open pages; one more is refused.
+    viewers_per_address: Open pages from one address.
+    """
+
+    enabled: bool = True
+    host: str = "127.0.0.1"
+    port: Port | None = None
+    tls: TlsFiles | None = None
+    insecure: Literal["no-tls"] | None = None
+    names: list[Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]+\Z")]] = []
+    proxies: list[str] = []
+    embed: list[Annotated[str, Meta(pattern=r"^https?://[A-Za-z0-9*.:-]+/?\Z")]] = []
+    user: str = "portal"
+    password_file: str | None = None
+    ca: str | None = None
+    title: str | None = None
+    readings: WebReadings = WebReadings()
+    limits: str | None = None
+    quantities: list[Annotated[str, Meta(min_length=1, max_length=256)]] = []
+    outline: str | None = None
+    tiles: Annotated[str, Meta(pattern=r"^https?://(\{s\}\.)?[A-Za-z0-9.:-]+/\S+\Z")] | None = None
+    credit: str | None = None
+    history: WebHistory = WebHistory()
+    grafana: Annotated[str, Meta(pattern="^https?://")] | None = None
+    viewers: Positive = 2000
+    viewers_per_address: Positive = 200
+
+
+SHIPPED_OUTLINES = ("madrid", "laro")
+"""Values of `web.outline` that name a map in the package, not a file."""
+
 LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
 """Of a cluster without a configuration file, as configs/local.yaml has it; a Config made in Python writes nothing."""
 
@@ -449,11 +523,18 @@ class Config(Settings, frozen=True):
     users: str | None = None
     mqtt: MqttSettings = MqttSettings()
     folding: FoldingSettings = FoldingSettings()
+    web: WebSettings = WebSettings()
 
     @property
     def directory(self) -> Path:
         """The data directory with `~` resolved."""
         return Path(self.data_directory).expanduser()
+
+    @property
+    def web_tls(self) -> TlsFiles | None:
+        """The certificate that the web page is served with; None for plain HTTP."""
+        plain = is_loopback(self.web.host) or self.web.insecure is not None
+        return self.web.tls or (None if plain else self.client_port.tls)
 
     @property
     def users_file(self) -> Path:
@@ -499,12 +580,24 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     def from_folder(file: str | None) -> str | None:
         return None if file is None else str(folder / Path(file).expanduser())
 
-    config = msgspec.structs.replace(config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users))
-    tls = config.client_port.tls
-    if tls is not None:
+    def tls_from_folder(tls: TlsFiles | None) -> TlsFiles | None:
+        if tls is None:
+            return None
         files = {key: from_folder(file) for key, file in msgspec.structs.asdict(tls).items()}
-        port = msgspec.structs.replace(config.client_port, tls=msgspec.structs.replace(tls, **files))
-        config = msgspec.structs.replace(config, client_port=port)
+        return msgspec.structs.replace(tls, **files)
+
+    web = msgspec.structs.replace(
+        config.web,
+        tls=tls_from_folder(config.web.tls),
+        password_file=from_folder(config.web.password_file),
+        ca=from_folder(config.web.ca),
+        limits=from_folder(config.web.limits),
+        outline=config.web.outline if config.web.outline in SHIPPED_OUTLINES else from_folder(config.web.outline),
+    )
+    port = msgspec.structs.replace(config.client_port, tls=tls_from_folder(config.client_port.tls))
+    config = msgspec.structs.replace(
+        config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users), client_port=port, web=web
+    )
     if not config.directory.is_absolute():
         directory = kept_directory(path) or folder / config.directory
         config = msgspec.structs.replace(config, data_directory=str(directory))
@@ -625,6 +718,17 @@ def _contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             f"{metrics.host} is not loopback and anybody there can read the metrics; "
             "set metrics.token_file, or metrics.insecure to true to accept that",
         )
+    if guarded and not is_loopback(config.web.host) and config.web_tls is None and config.web.insecure is None:
+        yield (
+            "web.host",
+            f"{config.web.host} is open to others and there is no TLS: name a certificate in web.tls, "
+            "or set web.insecure: no-tls behind a proxy that has one",
+        )
+    for proxy in config.web.proxies:
+        try:
+            ipaddress.ip_network(proxy, strict=False)
+        except ValueError:
+            yield ("web.proxies", f"{proxy!r} is no IP address or network, such as 10.0.0.0/8")
     if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
     if config.durable.expires_s > config.durable.expires_s_max:

@@ -81,9 +81,9 @@ def _section(key: str, settings: Settings) -> Section:
     found = []
     for name in settings.__struct_fields__:
         value = getattr(settings, name)
-        if not isinstance(value, Settings):
+        if key or not isinstance(value, Settings):
             remark = ", ".join(filter(None, (_size(name, value), ranges.get(name))))
-            found.append(Setting(name, json.dumps(value), remark, meanings.get(name, "")))
+            found.append(Setting(name, json.dumps(msgspec.to_builtins(value)), remark, meanings.get(name, "")))
     return Section(key, " ".join(head.split()), found)
 
 

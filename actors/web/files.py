@@ -1,0 +1,80 @@
+"""The files of `page/`, served from memory: a request's path is a key of a dictionary and never reaches the disk.
+
+Scripts and styles are served below `/DIGEST/`, where DIGEST changes with any file, so browsers may keep them for ever.
+In an HTML file `"@/` stands for that folder. Addresses are relative, so a proxy may serve the page below any path.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+from pathlib import Path
+
+from aiohttp import web
+
+FOLDER = Path(__file__).with_name("page")
+CONTENT_TYPES = {
+    ".html": "text/html",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".json": "application/json",
+    ".svg": "image/svg+xml",
+    ".txt": "text/plain",
+}
+CACHE_FOR_EVER = "public, max-age=31536000, immutable"
+
+
+class StaticBody:
+    """An answer that is the same for everybody, compressed once."""
+
+    def __init__(self, content: bytes, content_type: str) -> None:
+        self._content = content
+        self._compressed = gzip.compress(content, mtime=0)
+        self._content_type = content_type
+        self._etag = f'W/"{_digest(content)}"'
+
+    def response(self, request: web.Request, cache_control: str = "no-cache") -> web.Response:
+        """Return the content, compressed if the browser accepts that; status 304 if the browser has it already."""
+        headers = {"Cache-Control": cache_control, "ETag": self._etag, "Vary": "Accept-Encoding"}
+        if request.headers.get("If-None-Match") == self._etag:
+            return web.Response(status=304, headers=headers)
+        body = self._content
+        if "gzip" in request.headers.get("Accept-Encoding", ""):
+            body, headers["Content-Encoding"] = self._compressed, "gzip"
+        return web.Response(body=body, headers=headers, content_type=self._content_type, charset="utf-8")
+
+
+class PageFiles:
+    """All files of the page. reread: read them again whenever a page is opened, for those who edit them."""
+
+    def __init__(self, *, reread: bool = False) -> None:
+        self._reread = reread
+        self._read()
+
+    def page(self, request: web.Request, name: str) -> web.Response:
+        """Return an HTML file of `page/`, for an address without a folder such as `/` or `/cluster`."""
+        if self._reread:
+            self._read()
+        return self._bodies[name].response(request)
+
+    async def asset(self, request: web.Request) -> web.Response:
+        """Answer `GET /{digest}/{name}`."""
+        name = request.match_info["name"]
+        if request.match_info["digest"] != self.digest or name not in self._bodies or name.endswith(".html"):
+            raise web.HTTPNotFound
+        return self._bodies[name].response(request, CACHE_FOR_EVER)
+
+    def _read(self) -> None:
+        contents = {path: path.read_bytes() for path in sorted(FOLDER.rglob("*")) if path.suffix in CONTENT_TYPES}
+        self.digest = _digest(b"\0".join(contents.values()))
+        self._bodies = {
+            path.relative_to(FOLDER).as_posix(): StaticBody(
+                content.replace(b'"@/', f'"{self.digest}/'.encode()) if path.suffix == ".html" else content,
+                CONTENT_TYPES[path.suffix],
+            )
+            for path, content in contents.items()
+        }
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:12]

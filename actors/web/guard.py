@@ -1,0 +1,87 @@
+"""Which requests are answered, whose they are, and the security headers of each answer.
+
+A foreign site can point a DNS name of its own at this machine (DNS rebinding). The browser then sends that name as
+both `Host` and `Origin`, so comparing the two is not enough: a name has to be in `web.names`. An IP address cannot be
+rebound and is always accepted as `Host`.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from urllib.parse import urlsplit
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from cluster.config import WebSettings
+
+
+def install(app: web.Application, settings: WebSettings) -> None:
+    """Check `Host` and `Origin` of each request, and add the security headers to each answer."""
+    names = {name.lower() for name in settings.names}
+    hosts = {"localhost", settings.host.lower(), *names}
+    city_policy = _content_security_policy(settings.tiles, settings.embed)
+    other_policy = _content_security_policy(None, [])
+
+    @web.middleware
+    async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
+        host = _host_name(f"//{request.host}")
+        if host not in hosts and _ip_address(host) is None:
+            raise web.HTTPForbidden(text=f"this page is not served under the name {host!r}; web.names lists its names")
+        origin = request.headers.get("Origin")
+        if origin is not None and origin.partition("://")[2] != request.host and _host_name(origin) not in names:
+            raise web.HTTPForbidden(text=f"requests from the site {origin!r} are refused: it is not in web.names")
+        return await handler(request)
+
+    async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
+        response.headers["Content-Security-Policy"] = city_policy if request.path == "/" else other_policy
+        response.headers["X-Content-Type-Options"] = "nosniff"
+        response.headers["Server"] = "kittiwake"
+
+    app.middlewares.append(check)
+    app.on_response_prepare.append(add_headers)
+
+
+def visitor_address(request: web.Request, settings: WebSettings) -> str:
+    """Return the address that limits count for: the last one in `X-Forwarded-For` and the socket's that is no proxy.
+
+    An IPv6 address counts as its /64 network, since one household has all of that.
+    """
+    proxies = [ipaddress.ip_network(proxy, strict=False) for proxy in settings.proxies]
+    forwarded = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")
+    address = _ip_address(request.remote or "")
+    while address is not None and forwarded and any(address in proxy for proxy in proxies):
+        earlier = _ip_address(forwarded.pop().strip())
+        if earlier is None:
+            break
+        address = earlier
+    if isinstance(address, ipaddress.IPv6Address):
+        return str(ipaddress.IPv6Network((int(address), 64), strict=False))
+    return str(address)
+
+
+def _content_security_policy(tiles: str | None, embedders: list[str]) -> str:
+    images = "'self'"
+    if tiles is not None:
+        parts = urlsplit(tiles.replace("{s}", "*"))
+        images += f" data: {parts.scheme}://{parts.netloc}"  # Leaflet cancels a tile by giving it a data: image
+    ancestors = " ".join(site.rstrip("/") for site in embedders) or "'none'"
+    return (
+        f"default-src 'none'; script-src 'self'; style-src 'self'; img-src {images}; connect-src 'self'; "
+        f"base-uri 'none'; form-action 'self'; frame-ancestors {ancestors}"
+    )
+
+
+def _host_name(url: str) -> str:
+    try:
+        return urlsplit(url).hostname or ""
+    except ValueError:
+        return ""
+
+
+def _ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address

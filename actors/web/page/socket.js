@@ -1,0 +1,55 @@
+// A WebSocket for JSON frames that reconnects for ever.
+
+const FIRST_DELAY_MS = 500;
+const LONGEST_DELAY_MS = 10_000;
+
+/**
+ * Connect to a path beside the page. Returns a function that sends a frame, or drops it while there is no connection.
+ * @param {string} path
+ * @param {object} listener
+ * @param {() => void} listener.opened called for each new connection
+ * @param {(frame: any) => void} listener.received
+ * @param {(reason: string) => void} listener.closed gets the server's reason, which may be empty
+ * @param {number} [listener.silenceMs] a connection without a frame for this long counts as lost
+ * @returns {(frame: object) => void}
+ */
+export function keepConnected(path, { opened, received, closed, silenceMs }) {
+  const url = new URL(path, location.href).href.replace(/^http/, "ws");
+  let delayMs = FIRST_DELAY_MS;
+  let watchdog = 0;
+  /** @type {WebSocket} */
+  let socket;
+
+  function connect() {
+    socket = new WebSocket(url);
+    socket.onopen = opened;
+    socket.onclose = (event) => reconnect(event.reason);
+    socket.onmessage = (event) => {
+      delayMs = FIRST_DELAY_MS;
+      expectFrame();
+      received(JSON.parse(event.data));
+    };
+    expectFrame();
+  }
+
+  function expectFrame() {
+    clearTimeout(watchdog);
+    if (silenceMs) watchdog = setTimeout(() => reconnect(""), silenceMs);
+  }
+
+  /** @param {string} reason */
+  function reconnect(reason) {
+    clearTimeout(watchdog);
+    socket.onopen = socket.onclose = socket.onmessage = null;
+    socket.close();
+    // Half of the delay is random, so that the browsers of a restarted server do not all return at once.
+    setTimeout(connect, (delayMs * (1 + Math.random())) / 2);
+    delayMs = Math.min(2 * delayMs, LONGEST_DELAY_MS);
+    closed(reason);
+  }
+
+  connect();
+  return (frame) => {
+    if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(frame));
+  };
+}

@@ -1,0 +1,25 @@
+"""What the parts of the web server share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from actors.web.files import PageFiles
+from cluster.client import Client
+from cluster.config import Config
+
+
+@dataclass
+class Site:
+    """One web page and its cluster.
+
+    connect: returns a client of the cluster for `async with`, logged in as `web.user` if the cluster has users. Raises
+             KittiwakeError while the cluster is not up.
+    local:   whether the cluster's data directory is on this machine. Without it there is no console.
+    """
+
+    config: Config
+    connect: Callable[[], Client]
+    local: bool = True
+    files: PageFiles = field(default_factory=PageFiles)

@@ -1,0 +1,53 @@
+"""Copies the page's libraries from npm into `page/vendor/`, unchanged, with their licences.
+
+    python -m actors.web.vendor uplot@1.6.32
+
+`page/vendor/package.json` records the versions, for scanners, and the SHA-256 of each file, which a test compares.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+FOLDER = Path(__file__).parent / "page" / "vendor"
+FILES = {
+    "leaflet": {"leaflet.js": "dist/leaflet.js", "leaflet.css": "dist/leaflet.css"},
+    "lit-html": {"lit-html.js": "lit-html.js"},
+    "uplot": {"uplot.js": "dist/uPlot.esm.js", "uplot.css": "dist/uPlot.min.css"},
+}
+"""For each library: the name of a file here, and its path in the package."""
+
+
+def vendor(library: str, version: str) -> None:
+    """Fetch one version of a library with npm's client, and replace its files and its record."""
+    record = json.loads((FOLDER / "package.json").read_text(encoding="utf-8"))
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["npm", "pack", "--silent", f"{library}@{version}"], cwd=folder, check=True)
+        with tarfile.open(next(Path(folder).glob("*.tgz"))) as archive:
+            for name, path in {**FILES[library], f"{library}.LICENSE.txt": "LICENSE"}.items():
+                member = archive.extractfile(f"package/{path}")
+                assert member is not None, f"{path} is no file"
+                content = member.read()
+                (FOLDER / name).write_bytes(content)
+                record["sha256"][name] = hashlib.sha256(content).hexdigest()
+    record["dependencies"][library] = version
+    (FOLDER / "package.json").write_text(json.dumps(record, indent=2, sort_keys=True) + "\n", encoding="utf-8")
+
+
+def main() -> None:
+    """Copy the libraries that the command line names."""
+    for wanted in sys.argv[1:] or [""]:
+        library, _, version = wanted.partition("@")
+        if library not in FILES or not version:
+            sys.exit(f"expected LIBRARY@VERSION, where LIBRARY is one of {', '.join(FILES)}; got {wanted!r}")
+        vendor(library, version)
+
+
+if __name__ == "__main__":
+    main()

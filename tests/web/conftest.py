@@ -1,0 +1,33 @@
+"""Tests in this folder may be `async def`. They share one event loop, and those that ask for it one browser."""
+
+import asyncio
+import inspect
+
+import pytest
+
+from tests.web.browser import CHROMIUM, chromium
+
+TEST_S = 300
+
+
+@pytest.fixture(scope="package", autouse=True)
+def runner():
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        yield runner
+
+
+@pytest.fixture(scope="package")
+def browser(runner):
+    if CHROMIUM is None:
+        pytest.skip("needs Chromium")
+    manager = chromium()
+    yield runner.run(manager.__aenter__())
+    runner.run(manager.__aexit__(None, None, None))
+
+
+def pytest_pyfunc_call(pyfuncitem):
+    if not inspect.iscoroutinefunction(pyfuncitem.obj):
+        return None
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
+    pyfuncitem.funcargs["runner"].run(asyncio.wait_for(pyfuncitem.obj(**arguments), TEST_S))
+    return True
