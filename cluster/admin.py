@@ -105,6 +105,16 @@ class Admin:
         """
         return await self._request("busiest", {"top": top})
 
+    async def clients(self, prefix: str = "", order: str = "waiting", top: int = 100) -> Document:
+        """Return the first `top` (1 to 100) of the clients whose id begins with `prefix`, durable sessions included.
+
+        order: `waiting` (notifications not consumed), `dropped` or `rate`, each with the most first; or `name`.
+        Returns: `total`, how many fit; `clients`, a row each; `missing`, connection points that could not be asked.
+        A row's rates are measured since an earlier call, 1 to 30 s ago, and are None without one. The client whose id
+        is the whole prefix also has `filters`, of its first 100 subscriptions.
+        """
+        return await self._request("clients", {"prefix": prefix, "order": order, "top": top})
+
     async def abort(self) -> Document:
         """Abort the operation that runs, and return it. A view change that is decided is completed first."""
         number: int = (await self._request("abort", {}))["operation"]

@@ -48,4 +48,5 @@
     folds                  what subscriptions with a rule remember (`cluster/folding/`), at work
     filter_judge           whether a subscription can match what is published
     why                    what is known of one notification, for an operator who asks
+    client_list            which clients there are and how they keep up, for an operator who asks
 """

@@ -113,11 +113,13 @@ class NotificationWriter:
         if connection is not None and session.greeting is None and connection.full_ms is None:
             for portion in durable.take(session.guard):
                 self._shared.counters["notifications"] += len(portion)
+                session.traffic.durable_sent += len(portion)
                 self._shared.counters["redelivered"] += sum(portion.again)
                 self._shared.write(session, portion.frame())
             for drops in durable.take_drops():
                 self._shared.write(session, drops)
         dropped, dead = durable.take_counts()
+        session.traffic.durable_dropped += dropped + dead
         self._shared.counters["dropped"] += dropped
         self._shared.counters["dropped_quota"] += dropped
         self._shared.counters["dead_letters"] += dead

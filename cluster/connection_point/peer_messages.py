@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from cluster.connection_point.client_list import clients_listed
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection
 from cluster.connection_point.turns import Turns
@@ -33,6 +34,7 @@ from cluster.messages import (
     HomeFound,
     Install,
     KeepSession,
+    ListClients,
     Message,
     MoveClients,
     Peer,
@@ -137,6 +139,8 @@ class PeerMessages:
                     parts.login.take_over(session, same_instance=same_instance)
             case Explain():
                 shared.out.append(Send(peer, self._explained(message)))
+            case ListClients():
+                shared.out.append(Send(peer, clients_listed(message, shared)))
             case Drain():
                 parts.login.stops = True  # or clients that are sent away would be back before the port is closed
                 for connection in list(shared.connections.values()):

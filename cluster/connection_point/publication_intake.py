@@ -117,6 +117,7 @@ class PublicationIntake:
         publications.sizes.append(size)
         shared.recent.taken(session.client_id, frame.first_sequence, last, now_us)
         shared.counters["accepted"] += count
+        session.traffic.published += count
         if frame.valid_for_ms:
             publications.kept_any = True
             payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))

@@ -198,6 +198,22 @@ class ClientSubscriptions:
 
 
 @dataclass(slots=True)
+class ClientTraffic:
+    """What a session has published and received at this connection point, for `client_list.py`.
+
+    durable_sent, durable_dropped: notifications of a durable session; for other sessions the outbox counts them.
+    sample: when an operator last asked, on the clock of Tick, and how many were published and sent by then.
+    rates:  publications and notifications a second between the last two samples; None if that is not known.
+    """
+
+    published: int = 0
+    durable_sent: int = 0
+    durable_dropped: int = 0
+    sample: tuple[int, int, int] | None = None
+    rates: tuple[float, float] | None = None
+
+
+@dataclass(slots=True)
 class Session:
     """A client that has logged in.
 
@@ -228,6 +244,7 @@ class Session:
     guard: Guard | None = None
     publications: ClientPublications = field(default_factory=ClientPublications)
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
+    traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: deque[tuple[Position, list[tuple[int, int]]]] = field(default_factory=deque)
     stalled_ms: int | None = None
     told_ms: int | None = None

@@ -25,7 +25,7 @@
     measures           the cluster in numbers, for the autoscaler and the metrics
     status_document    the cluster as a document, for `kittiwake status`
     attributes         asks a matcher for the attributes of recent publications
-    questions          `kittiwake why`: asks connection points and puts their answers together
+    questions          `why` and `clients`: asks connection points and puts their answers together
     users              hands the users to the connection points, and counts where they are in force
     requests           operators' requests and their answers
 

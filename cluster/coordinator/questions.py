@@ -1,15 +1,16 @@
-"""`kittiwake why`: what became of a publication on its way to a subscription. The coordinator asks connection points.
+"""Operators' questions that connection points answer: `why` and `clients`.
 
-It knows where clients are logged in, and nothing else about them. So it passes the question to the connection points of
-the subscriber and of the publisher, which are often the same, and joins their answers. If one of them is lost, or does
-not answer within ANSWER_MS, the operator gets an error that names it.
+The coordinator knows where clients are logged in, and nothing else about them. It passes `why` to the connection points
+of the subscriber and of the publisher, `clients` to all of them, and joins their answers. If one of them is lost, or
+does not answer within ANSWER_MS, the operator gets an error that names it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -21,6 +22,7 @@ from cluster.messages import (
     Explain,
     Explained,
     Instruction,
+    ListClients,
     Peer,
     Send,
     slot_of,
@@ -30,6 +32,9 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 ANSWER_MS = 2_000
 """The time in which a connection point must answer; the operator's own command waits longer."""
 OPEN_MAX = 64
+CLIENTS_MAX = 100
+
+Document = dict[str, Any]
 
 
 class Why(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -42,14 +47,23 @@ class Why(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sequence: int = 0
 
 
+class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of `clients`; see `Admin.clients`."""
+
+    prefix: Annotated[str, msgspec.Meta(max_length=1_000)] = ""
+    order: Literal["waiting", "dropped", "rate", "name"] = "waiting"
+    top: Annotated[int, msgspec.Meta(ge=1, le=CLIENTS_MAX)] = CLIENTS_MAX
+
+
 @dataclass(slots=True)
 class Question:
-    """A question whose answer is not complete. waits: for these connection points. facts: their answers so far."""
+    """A question whose answer is not complete. waits: for these connection points. join: makes one answer of all."""
 
     operator: Peer
     waits: set[Peer]
     deadline_ms: int
-    facts: dict[str, Any] = field(default_factory=dict)
+    join: Callable[[list[Document]], Document]
+    answers: list[Document] = field(default_factory=list)
 
 
 class Questions:
@@ -77,10 +91,7 @@ class Questions:
             raise TargetError(f"the subscription number is {why.number}; expected 0 to {SUBSCRIPTION_MASK}")
         if not 0 <= why.sequence < 1 << 64:
             raise TargetError(f"the sequence is {why.sequence}; expected 0 to 2**64 - 1")
-        if len(self._open) >= OPEN_MAX:
-            raise TargetError(
-                f"{OPEN_MAX} questions wait for their answers already; try again in {ANSWER_MS // 1000} s"
-            )
+        self._check_room()
         client: int | None
         if why.subscription is None:
             client, number = sessions.find(why.client_id), why.number
@@ -99,9 +110,33 @@ class Questions:
             if trouble is not None:
                 raise TargetError(f"{peer}, which knows the answer, cannot be asked: it is {trouble}")
         self._asked += 1
-        self._open[self._asked] = Question(operator, holders, now_ms + ANSWER_MS)
+        self._open[self._asked] = Question(operator, holders, now_ms + ANSWER_MS, _joined_facts)
         question = Explain(self._asked, client, number, why.publisher, why.sequence)
         return [Send(peer, question) for peer in sorted(holders)]
+
+    def ask_for_clients(
+        self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
+    ) -> list[Instruction]:
+        """Return the messages that ask all connection points for their clients.
+
+        points: for each connection point why it cannot be asked, None if it can. Raises: as `ask`.
+        """
+        request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
+        self._check_room()
+        asked = {peer for peer, trouble in points.items() if trouble is None}
+        join = partial(_joined_clients, request, [str(peer) for peer in sorted(points.keys() - asked)])
+        if not asked:
+            return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
+        self._asked += 1
+        self._open[self._asked] = Question(operator, asked, now_ms + ANSWER_MS, join)
+        question = ListClients(self._asked, request.prefix, request.order, request.top)
+        return [Send(peer, question) for peer in sorted(asked)]
+
+    def _check_room(self) -> None:
+        if len(self._open) >= OPEN_MAX:
+            raise TargetError(
+                f"{OPEN_MAX} questions wait for their answers already; try again in {ANSWER_MS // 1000} s"
+            )
 
     def answered(self, peer: Peer, message: Explained) -> list[Instruction]:
         """Take a connection point's answer; return the operator's once it is complete. A late answer is ignored."""
@@ -109,11 +144,11 @@ class Questions:
         if question is None or peer not in question.waits:
             return []
         question.waits.discard(peer)
-        question.facts |= msgspec.json.decode(message.document, type=dict[str, Any])
+        question.answers.append(msgspec.json.decode(message.document, type=Document))
         if question.waits:
             return []
         del self._open[message.question]
-        return [Send(question.operator, Answer(msgspec.json.encode(question.facts), ""))]
+        return [Send(question.operator, Answer(msgspec.json.encode(question.join(question.answers)), ""))]
 
     def tick(self, now_ms: int) -> list[Instruction]:
         """Return errors for the questions whose time is over."""
@@ -128,3 +163,13 @@ class Questions:
     def _fail(self, number: int, reason: str) -> Instruction:
         question = self._open.pop(number)
         return Send(question.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(question.waits)))}"))
+
+
+def _joined_facts(answers: list[Document]) -> Document:
+    return {name: facts for answer in answers for name, facts in answer.items()}
+
+
+def _joined_clients(request: ClientsRequest, missing: list[str], answers: list[Document]) -> Document:
+    rows = [row for answer in answers for row in answer["clients"]]
+    rows.sort(key=lambda row: (0 if request.order == "name" else -row[request.order], row["client_id"]))
+    return {"total": sum(answer["total"] for answer in answers), "clients": rows[: request.top], "missing": missing}

@@ -14,7 +14,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
 from cluster.coordinator.users import UserDistribution
 from cluster.errors import KittiwakeError
-from cluster.messages import MATCHER, Answer, OperatorRequest, Peer, Send
+from cluster.messages import CONNECTION_POINT, MATCHER, Answer, OperatorRequest, Peer, Send
 from cluster.metrics.aggregates import rate
 from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
@@ -70,11 +70,15 @@ class OperatorRequests:
             return Answer(b"", str(error))
         return Answer(msgspec.json.encode(document), "")
 
-    def why(self, operator: Peer, arguments: bytes) -> None:
-        """Pass a `why` on to the connection points that know; the operator gets the answer when they have replied."""
-        shared = self._shared
+    def pass_on(self, operator: Peer, request: OperatorRequest) -> None:
+        """Pass `why` or `clients` on to connection points; the operator gets the answer when they have replied."""
+        shared, arguments = self._shared, request.arguments
         try:
-            asked = self._questions.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
+            if request.command == "clients":
+                points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
+                asked = self._questions.ask_for_clients(operator, arguments, points, shared.now_ms)
+            else:
+                asked = self._questions.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
         except (TargetError, msgspec.DecodeError) as error:
             asked = [Send(operator, Answer(b"", str(error)))]
         shared.out += asked

@@ -18,7 +18,7 @@ class Status(Message, frozen=True, array_like=True, tag=29, gc=False):
 class OperatorRequest(Message, frozen=True, array_like=True, tag=64, gc=False):
     """Operator -> C: a command with a JSON document of arguments.
 
-    command: scale, plan, abort, transitions, busiest, autoscaler, users or why.
+    command: scale, plan, abort, transitions, busiest, autoscaler, users, why or clients.
     """
 
     command: str
@@ -47,11 +47,23 @@ class Explain(Message, frozen=True, array_like=True, tag=90, gc=False):
     sequence: int
 
 
+class ListClients(Message, frozen=True, array_like=True, tag=120, gc=False):
+    """C -> CP: of your clients whose id begins with `prefix`, which are the first `top` in this order?
+
+    question: the coordinator's number of it, echoed. order: waiting, dropped, rate or name.
+    """
+
+    question: int
+    prefix: str
+    order: str
+    top: int
+
+
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
-    """CP -> C: a JSON document, see `why.py`."""
+    """CP -> C: a JSON document, see `why.py` and `client_list.py`."""
 
     question: int
     document: bytes
 
 
-OperatorMessage = StatusRequest | Status | OperatorRequest | Answer | Explain | Explained
+OperatorMessage = StatusRequest | Status | OperatorRequest | Answer | Explain | ListClients | Explained

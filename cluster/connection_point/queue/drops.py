@@ -27,11 +27,15 @@ class Drops:
 
 
 class DropLog:
-    """What one queue has dropped. on_drop: called with the reason and the notifications whenever some are dropped."""
+    """What one queue has dropped.
+
+    total: how many in all. on_drop: called with the reason and the notifications whenever some are dropped.
+    """
 
     def __init__(self) -> None:
         self._untold: dict[str, Drops] = {}
         self._uncounted: dict[str, int] = {}
+        self.total = 0
         self.on_drop: Callable[[str, Chunk], None] | None = None
 
     def __bool__(self) -> bool:
@@ -52,6 +56,7 @@ class DropLog:
             for number, count in zip(numbers.tolist(), counts.tolist(), strict=True):
                 drops.counts[number] = drops.counts.get(number, 0) + count
         drops.notifications += notifications
+        self.total += notifications
         self._uncounted[reason] = self._uncounted.get(reason, 0) + notifications
         if self.on_drop is not None:
             self.on_drop(reason, lost)

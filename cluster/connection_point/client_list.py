@@ -1,0 +1,118 @@
+"""The clients of one connection point, for an operator: the answer to `ListClients`.
+
+Rates cost nothing while nobody asks: they are measured from one question to a later one. So the first answer has none.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from itertools import islice
+from typing import Any, Final
+
+import msgspec
+
+from cluster.connection_point.records import Session
+from cluster.connection_point.shared import Shared
+from cluster.messages import Explained, ListClients
+
+RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
+"""Rates are measured between two questions that are at least and at most so far apart."""
+FILTERS_MAX: Final = 100
+FILTER_CHARACTERS: Final = 2_000
+
+
+def clients_listed(question: ListClients, shared: Shared) -> Explained:
+    """Return `total`, how many clients fit the question, and the first of them in its order as `clients`.
+
+    Cost: linear in the sessions of this connection point.
+    """
+    prefix = question.prefix
+    fitting = [one for one in shared.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
+    for session in fitting:
+        _measure(session, shared.now_ms)
+    amount = _AMOUNTS[question.order]
+    first = heapq.nsmallest(question.top, fitting, key=lambda session: (-amount(session), session.client_id))
+    rows = [_row(session, shared, with_filters=session.client_id == prefix) for session in first]
+    return Explained(question.question, msgspec.json.encode({"total": len(fitting), "clients": rows}))
+
+
+def _measure(session: Session, now_ms: int) -> None:
+    """Update the session's rates, unless they were measured a moment ago."""
+    traffic = session.traffic
+    sent = _sent(session)
+    if traffic.sample is not None:
+        then_ms, published_then, sent_then = traffic.sample
+        passed_ms = now_ms - then_ms
+        if passed_ms < RATE_MS_MIN:
+            return
+        per_s = 1000 / passed_ms
+        rates = (traffic.published - published_then) * per_s, (sent - sent_then) * per_s
+        traffic.rates = rates if passed_ms <= RATE_MS_MAX else None
+    traffic.sample = (now_ms, traffic.published, sent)
+
+
+def _sent(session: Session) -> int:
+    return session.outbox.flight.sent + session.traffic.durable_sent
+
+
+def _waiting(session: Session) -> int:
+    """Return how many notifications the client has not consumed, sent or not."""
+    if session.durable is not None:
+        return session.durable.unsettled
+    outbox = session.outbox
+    return outbox.queued + outbox.flight.sent - outbox.flight.consumed
+
+
+def _dropped(session: Session) -> int:
+    return session.outbox.drops.total + session.traffic.durable_dropped
+
+
+def _rate(session: Session) -> float:
+    return sum(session.traffic.rates or ())
+
+
+_AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
+    "waiting": _waiting,
+    "dropped": _dropped,
+    "rate": _rate,
+    "name": lambda _: 0,
+}
+
+
+def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, Any]:
+    connection = None if session.connection is None else shared.connections.get(session.connection)
+    publications_per_s, notifications_per_s = session.traffic.rates or (None, None)
+    row = {
+        "client_id": session.client_id,
+        "client": session.key,
+        "user": session.permission.user,
+        "connection_point": shared.slot,
+        "address": None if connection is None else connection.address,
+        "connected": connection is not None,
+        "reads": connection is not None and connection.full_ms is None,
+        "durable": session.durable is not None,
+        "holds_publishers": bool(session.holds),
+        "subscriptions": len(session.subscriptions.held),
+        "published": session.traffic.published,
+        "sent": _sent(session),
+        "waiting": _waiting(session),
+        "queued": session.outbox.queued if session.durable is None else session.durable.queued,
+        "dropped": _dropped(session),
+        "publications_per_s": publications_per_s,
+        "notifications_per_s": notifications_per_s,
+        "rate": _rate(session),
+    }
+    return row | {"filters": _filters(session)} if with_filters else row
+
+
+def _filters(session: Session) -> list[dict[str, Any]]:
+    held = session.subscriptions.asked if session.durable is None else session.durable.subscriptions
+    return [
+        {"number": number, "filter": _cut(held[number].filter), "policy": held[number].policy}
+        for number in islice(held, FILTERS_MAX)
+    ]
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= FILTER_CHARACTERS else text[:FILTER_CHARACTERS] + "…"
