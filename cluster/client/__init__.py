@@ -7,6 +7,7 @@
     publisher        what a Client does to publish
     progress         one call of `publish_many`
     subscriber       what a Client does to subscribe
+    signatures       which keywords of `subscribe` go together, for editors and type checkers
     streams          what the application reads
     notification     one notification, as the application sees it
 

@@ -16,7 +16,7 @@ import random
 from collections import deque
 from collections.abc import Iterable, Mapping
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from cluster.client.address import DEFAULT_URL, Connector
 from cluster.client.attributes import AttributePacker, Limits
@@ -25,23 +25,15 @@ from cluster.client.credentials import Password
 from cluster.client.loop_thread import Crossing, LoopThread, closed
 from cluster.client.notification import Notification
 from cluster.client.publisher import Acknowledge
+from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
 from cluster.duration import Duration, seconds_of
 from cluster.errors import ConnectionLostError
 
 if TYPE_CHECKING:
-    from typing import Self, Unpack
+    from typing import Self
 
-    from cluster.folding.keywords import (
-        AtMostKeywords,
-        EveryKeywords,
-        OnlyKeywords,
-        ShowKeywords,
-        SilentKeywords,
-        TopKeywords,
-        WhenKeywords,
-    )
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -262,73 +254,7 @@ class BlockingClient:
             future.cancel()
             raise
 
-    @overload
-    def subscribe(
-        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none"
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[WhenKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[SilentKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[TopKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[AtMostKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[ShowKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[EveryKeywords],
-    ) -> BlockingSubscription: ...
-    @overload
-    def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[OnlyKeywords],
-    ) -> BlockingSubscription: ...
+    @with_rule_keywords
     def subscribe(
         self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
     ) -> BlockingSubscription:

@@ -7,28 +7,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any
 
 from cluster.client.base import ClientBase
 from cluster.client.filters import filter_text
 from cluster.client.inbox import Inbox
 from cluster.client.protocol import ClientProtocol
 from cluster.client.requests import Request
+from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, again
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
 
 if TYPE_CHECKING:
-    from typing import Unpack
-
-    from cluster.folding.keywords import (
-        AtMostKeywords,
-        EveryKeywords,
-        OnlyKeywords,
-        ShowKeywords,
-        SilentKeywords,
-        TopKeywords,
-        WhenKeywords,
-    )
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -55,73 +45,7 @@ class SubscribingClient(ClientBase):
         self._report_handle: asyncio.TimerHandle | None = None
         self._acknowledging: asyncio.Handle | None = None
 
-    @overload
-    async def subscribe(
-        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none"
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[WhenKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[SilentKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[TopKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[AtMostKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[ShowKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[EveryKeywords],
-    ) -> Subscription: ...
-    @overload
-    async def subscribe(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        **rule: Unpack[OnlyKeywords],
-    ) -> Subscription: ...
+    @with_rule_keywords
     async def subscribe(
         self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
     ) -> Subscription:

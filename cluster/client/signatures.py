@@ -1,0 +1,93 @@
+"""The signatures of `subscribe`, one for each rule, for the asynchronous and the blocking client alike.
+
+With them editors complete the keywords of a rule, and type checkers refuse keywords that do not go together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol, TypeVar, Unpack, overload
+
+if TYPE_CHECKING:
+    from cluster.client.streams import Initial, Policy
+    from cluster.folding import keywords
+    from cluster.language.filter import FilterLike
+
+Result_co = TypeVar("Result_co", covariant=True)
+
+
+class SubscribeMethod(Protocol[Result_co]):
+    """The method `subscribe` of a client; `Client.subscribe` describes the arguments."""
+
+    @overload
+    def __call__(
+        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none"
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.WhenKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.SilentKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.TopKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.AtMostKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.ShowKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.EveryKeywords],
+    ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        **rule: Unpack[keywords.OnlyKeywords],
+    ) -> Result_co: ...
+
+
+def with_rule_keywords(method: Callable[..., Result_co]) -> SubscribeMethod[Result_co]:
+    """Give a method the signatures of `subscribe`. At run time the method is unchanged."""
+    return method
