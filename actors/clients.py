@@ -11,6 +11,7 @@ from collections.abc import Callable
 from actors.acceptor import Acceptor
 from actors.certificate_files import CertificateFiles
 from actors.client_socket import READ_BYTES, ClientSocket
+from actors.gathering import Gathering
 from actors.handshakes import Handshakes
 from actors.mqtt_socket import MqttSocket, WebRules
 from actors.tls_socket import TlsSocket
@@ -22,6 +23,7 @@ class Clients:
     files: with which the port speaks TLS; None for a port without it.
 
     _acceptors: of the client port, and of the one for MQTT if there is one.
+    gathering: through which their bytes go to the machine.
     sockets: the connections, by number. read_buffer: what all of them read into, one after the other.
     _out:    what is to be written, by number.
     """
@@ -30,6 +32,7 @@ class Clients:
         self, dispatch: Callable[[Event], None], address: tuple[str, int] | None, files: CertificateFiles | None = None
     ) -> None:
         self._dispatch = dispatch
+        self.gathering = Gathering(dispatch)
         self._address = address
         self._files = files
         self._loop = asyncio.get_running_loop()
@@ -143,7 +146,7 @@ class Clients:
 
     def received(self, client: ClientSocket, data: bytes) -> None:
         """Take bytes that came from a client."""
-        self._dispatch(ClientBytes(client.number, data, time.time_ns() // 1000))
+        self.gathering.take(ClientBytes(client.number, data, time.time_ns() // 1000))
 
     def full(self, client: ClientSocket, full: bool) -> None:
         """Take note that too much waits to be written to a client, or no longer does."""
@@ -152,6 +155,7 @@ class Clients:
 
     def closed(self, client: ClientSocket) -> None:
         """Take note that a client's socket is gone."""
+        self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)
         self._dispatch(ClientClosed(client.number))

@@ -2,6 +2,7 @@
 
 Everything that arrives in one turn of the loop is handed to the machine at once; then comes Drained, and what the
 machine asked to send goes out, one write a peer. So batches are as large as the load makes them and no timer is needed.
+Only the single small messages of many clients wait for each other (`gathering.py`).
 A turn takes messages from lanes for TURN_NS, and what is left waits for the next turns: so Ticks come in time, and
 heartbeats reach the coordinator.
 

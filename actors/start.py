@@ -18,6 +18,7 @@ from actors.database import StoreError
 from actors.discovery import TargetsFile, targets_document
 from actors.exporter import Exporter
 from actors.mqtt_socket import WebRules
+from actors.open_files import fit_to_open_files
 from actors.performers import Supervisor
 from actors.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
 from actors.shell import Shell
@@ -162,6 +163,8 @@ async def start_role(
     Raises:  OSError when a port is taken; StoreError when the durable sessions cannot be read, OutputError when the
              matched output cannot; ConfigError about the metrics' token or the client port's certificate.
     """
+    if peer.layer == CONNECTION_POINT:
+        config = fit_to_open_files(config)
     machine = make_machine(peer, incarnation, config, token_bytes(32))
     measures = Measures(peer.layer, config.metrics.interval_ms)
     measures.busiest = getattr(machine, "busiest", None)
@@ -177,6 +180,7 @@ async def start_role(
         certificate_files=CertificateFiles(tls) if serves_clients and tls is not None else None,
         measures=measures,
     )
+    shell.clients.gathering.wait_ms = config.flow.gather_ms
     clients_connect_to = mqtt_address = metrics_address = ""
     try:
         lane_port = await shell.listen(host)

@@ -181,7 +181,8 @@ class ClientLimits(Settings, frozen=True):
     """What a client may send. Beyond a limit of a connection it is closed with the reason; beyond one of a request or a
     publication, that one is refused.
 
-    connections: Open connections of one connection point.
+    connections: Open connections of one connection point; fewer if the hard limit of open files (`ulimit -Hn`) is
+        lower.
     waiting_clients: Connections that have not logged in; one more closes the oldest.
     failures_per_second: Connections a second that may end without a login or break the protocol; after more, new
         connections wait.
@@ -196,7 +197,7 @@ class ClientLimits(Settings, frozen=True):
     subscriptions: Open subscriptions of one client.
     """
 
-    connections: Positive = 10_000
+    connections: Positive = 50_000
     waiting_clients: Positive = 512
     failures_per_second: Positive = 100
     first_frame_bytes: Annotated[int, Meta(ge=256, le=8192)] = 4096
@@ -246,6 +247,8 @@ class Flow(Settings, frozen=True):
     stall_ms: A client whose policy is `block` is disconnected when it has consumed nothing for so long and publishers
         wait for it.
     batch_publications: Publications that an access point sends to the matchers at once, at most.
+    gather_ms: While more than 300 single small messages a second come from many clients, each waits up to so long for
+        others, which saves most of the processor time. 0: none waits.
     """
 
     publish_window: Positive = 8192
@@ -258,6 +261,7 @@ class Flow(Settings, frozen=True):
     queue_bytes: Positive = 4 << 20
     stall_ms: Positive = 30_000
     batch_publications: Positive = 1024
+    gather_ms: Annotated[int, Meta(ge=0, le=30)] = 10
 
 
 class Durable(Settings, frozen=True):

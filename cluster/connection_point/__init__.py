@@ -8,10 +8,12 @@
     records                the data of a connection, a session, a change that is underway
 
     connections            sockets: opened, pinged, closed with the reason
+    sweep                  periodic work on all connections, spread over a second
     admission              how often connections may fail before the port rests
     refusal_log            lines in the log about clients that are not let in
     mqtt_clients           clients that speak MQTT, for which frames become packets and the other way round
     forwarded_clients      such clients whose durable session lives at another connection point
+    direct_intake          the direct path from a device's single publication into the next batch
     turns                  whose frames are handled next, so that no client keeps the others waiting
     client_requests        which part handles which frame of a client
     peer_messages          which part handles which message of another slice
@@ -44,6 +46,7 @@
     session_sender         ... and its durable sessions, which go to another connection point
     session_receiver       the other connection point's half of that
 
+    session_totals         sums over all sessions, for the gauges
     client_names           the clients' ids, for the matched output
     folds                  what subscriptions with a rule remember (`cluster/folding/`), at work
     filter_judge           whether a subscription can match what is published

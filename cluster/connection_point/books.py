@@ -39,10 +39,13 @@ class Books:
 
     def enter(self, count: int, outcome: tuple[int, int, int]) -> None:
         """Count acknowledged publications. outcome: how many are matched, rejected and repeated, as exit points say."""
-        matched = min(outcome[0], count)
+        counters = self._counters
+        if outcome[0] >= count:
+            counters["outcome_matched"] += count
+            return
+        matched = outcome[0]
         rejected = min(outcome[1], count - matched)
         repeated = min(outcome[2], count - matched - rejected)
-        counters = self._counters
         counters["outcome_matched"] += matched
         counters["outcome_unmatched"] += count - matched - rejected - repeated
         counters["outcome_rejected"] += rejected

@@ -15,6 +15,7 @@ from cluster.connection_point.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.refusal_log import RefusalLog
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.sweep import PASS_MS, Sweep
 from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
@@ -43,6 +44,7 @@ class Connections:
         self._last_words = last_words
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
+        self._sweep = Sweep(shared.connections, min(PASS_MS, shared.timing.client_heartbeat_ms))
         self._admission = Admission(shared.limits.failures_per_second)
         self.refusal_log = RefusalLog(shared)
 
@@ -65,6 +67,7 @@ class Connections:
             FrameReader(first_frame_bytes),
             self._shared.now_ms,
             self._shared.now_ms,
+            checked_ms=self._shared.now_ms,
             address=address,
             certificate_name=certificate_name,
         )
@@ -165,6 +168,9 @@ class Connections:
         return self._shared.flow.stall_ms if own is None else min(own, self._shared.flow.stall_ms)
 
     def _ping(self, connection: Connection, session: Session) -> None:
+        if connection.is_translated:
+            session.publications.settled = session.publications.acknowledged  # it never sends a frame twice
+            return
         if not connection.pongs and session.publications.next_sequence is not None:
             connection.pinged = session.publications.told
         connection.pongs += 1
@@ -182,9 +188,10 @@ class Connections:
         """End connections that have been silent, or have not read, for too long; ping the others. former_ms: the time
         of the tick before."""
         now_ms, heartbeat_ms = self._shared.now_ms, self._shared.timing.client_heartbeat_ms
-        pings = now_ms // heartbeat_ms != former_ms // heartbeat_ms
         limits = self._shared.limits
-        for connection in list(self._shared.connections.values()):
+        for connection in self._sweep.portion(now_ms - former_ms):
+            pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
+            connection.checked_ms = now_ms
             session = connection.session
             bye = None
             if connection.ends_ms is not None and now_ms >= connection.ends_ms:
@@ -198,7 +205,9 @@ class Connections:
                 bye = Bye("timeout", f"no Hello within {limits.login_ms} ms")
             elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
-            elif session is not None and now_ms - connection.heard_ms > 3 * heartbeat_ms:
+            elif (
+                session is not None and not connection.is_translated and now_ms - connection.heard_ms > 3 * heartbeat_ms
+            ):
                 bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
             elif session is not None and session.holds:
                 if session.stalled_ms is None:

@@ -31,7 +31,8 @@ class Forwarder:
 
     def publish(self, access_point: Peer, taken: Taken) -> None:
         """Send these publications to the access point with the next message."""
-        self._send_changes(access_point)
+        if self._changes:
+            self._send_changes(access_point)
         self._publications.setdefault(access_point, []).append(taken)
 
     def change(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:

@@ -135,7 +135,7 @@ class InitialDelivery:
 
     def forget_given(self) -> None:
         """Forget given publications that can't come a second time, live, any more."""
-        for session in self._shared.sessions.values():
+        for session in [one for one in self._shared.sessions.values() if one.subscriptions.initials]:
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
                     del session.subscriptions.initials[number]

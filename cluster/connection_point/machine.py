@@ -24,6 +24,7 @@ from cluster.connection_point.mqtt_clients import MqttClients
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection, Refusal
+from cluster.connection_point.session_totals import SessionTotals
 from cluster.connection_point.turns import Turns
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
@@ -35,6 +36,7 @@ from cluster.messages import (
     ClientConnected,
     ClientFree,
     ClientFull,
+    ClientReads,
     Drained,
     Event,
     Flush,
@@ -68,6 +70,7 @@ class ConnectionPoint:
         self._mqtt = MqttClients(
             parts.shared, config, parts.connections.connected, self._turns.take, self._turns.closed, self._turn
         )
+        self._totals = SessionTotals(parts.shared.sessions)
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(parts, self._turns, self._view_changes, self._retire, self._mqtt.relayed)
         self.counters = parts.shared.counters
@@ -77,11 +80,10 @@ class ConnectionPoint:
         """Take one event; return what to do about it, in order."""
         parts = self.parts
         match event:
-            case ClientBytes(number):
-                if number in self._mqtt.clients:
-                    self._mqtt.received(event)
-                else:
-                    self._turns.take(event)
+            case ClientBytes():
+                self._read([event])
+            case ClientReads(reads):
+                self._read(reads)
             case Received(peer, message):
                 self._peer_messages.take(peer, message)
             case Drained():
@@ -89,7 +91,7 @@ class ConnectionPoint:
             case Tick(now_ms):
                 self._tick(now_ms)
             case ClientConnected(_, _, _, protocol) if protocol == MQTT:
-                self._mqtt.connected(event)
+                self._mqtt.connected(event, parts.publication_intake)
             case ClientConnected(number, address, certificate_name):
                 parts.connections.connected(number, address, certificate_name)
             case HandshakeFailed(address, reason):
@@ -129,6 +131,13 @@ class ConnectionPoint:
                 pass
         out = self._turn()
         return self._mqtt.carry(out) if self._mqtt.is_busy else out
+
+    def _read(self, reads: list[ClientBytes]) -> None:
+        for read in reads:
+            if read.connection in self._mqtt.clients:
+                self._mqtt.received(read)
+            else:
+                self._turns.take(read)
 
     def _turn(self) -> list[Instruction]:
         """Return what is to be done so far."""
@@ -188,6 +197,7 @@ class ConnectionPoint:
         parts.filter_judge.tick()
         parts.folds.tick()
         self._mqtt.tick(now_ms)
+        self._totals.tick(now_ms - former_ms)
 
     def _gone(self, connection: Connection) -> None:
         """Forget a connection that has ended, and its session; a durable session stays, without a connection."""
@@ -230,17 +240,15 @@ class ConnectionPoint:
 
     def gauges(self) -> dict[str, int]:
         """Return the counters, and what is held at the moment."""
-        parts, sessions = self.parts, self._shared.sessions.values()
+        parts = self.parts
         return self.counters | {
-            "queued": sum(session.outbox.queued for session in sessions),
+            **self._totals.gauges(),
             "durable_sessions": len(parts.resident_sessions),
-            "durable_queued": parts.resident_sessions.queued,
             "durable_arriving": len(parts.resident_sessions.arriving),
             "durable_bytes": parts.resident_sessions.room.bytes,
             "unstored_portions": parts.journal.underway,
             "in_flight": parts.publication_intake.books.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
-            "subscriptions": sum(len(session.subscriptions.held) for session in sessions),
             "held_runs": len(parts.notification_intake.held),
             "changes_underway": len(parts.changes.underway),
             **parts.validity.gauges(),

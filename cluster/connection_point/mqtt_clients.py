@@ -14,9 +14,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cluster.config import Config
+from cluster.connection_point.direct_intake import DirectIntake
 from cluster.connection_point.forwarded_clients import ForwardedClients
+from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.sweep import Sweep
 from cluster.messages import (
     AboutClient,
     ClientBytes,
@@ -34,9 +37,6 @@ from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.reader import KnownTopics
 from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.frames import Bye, ClientFrame
-
-CHECK_MS = 1000
-"""How often keep-alives are looked at."""
 
 
 def payload_reader(config: Config) -> PayloadReader:
@@ -103,23 +103,28 @@ class MqttClients:
         self.clients: dict[int, MqttClient] = {}
         self.forwarded = ForwardedClients(shared, connect, take, closed)
         self._touched: dict[int, MqttClient] = {}
+        self._sweep = Sweep(self.clients)
         self._checked_ms = 0
 
     # What the shell tells -----------------------------------------------------------------------------------------
 
-    def connected(self, event: ClientConnected) -> None:
-        """Accept a connection that speaks MQTT."""
+    def connected(self, event: ClientConnected, intake: PublicationIntake) -> None:
+        """Accept a connection that speaks MQTT. intake: where its direct path leads."""
         number = event.connection
         has_users = not self._shared.gate.is_open
         connection = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=has_users)
         self.clients[number] = MqttClient(event, connection)
         self._connect(number, event.address, event.certificate_name)
+        accepted = self._shared.connections.get(number)
+        if accepted is not None:
+            accepted.is_translated = True
+            connection.link.direct = DirectIntake(self._shared, intake, accepted)
 
     def received(self, event: ClientBytes) -> None:
         """Take what came of a client."""
         client = self.clients[event.connection]
-        client.connection.received(event.data, event.now_us)
-        self._touched[event.connection] = client
+        if client.connection.received(event.data, event.now_us):
+            self._touched[event.connection] = client
 
     def full(self, number: int, full: bool) -> None:
         """Take note that a client does not read, or reads again."""
@@ -137,10 +142,9 @@ class MqttClients:
     def tick(self, now_ms: int) -> None:
         """Look for clients that are silent."""
         self.forwarded.send()
-        if now_ms - self._checked_ms < CHECK_MS:
-            return
-        self._checked_ms = now_ms
-        for number, client in self.clients.items():
+        elapsed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
+        for client in self._sweep.portion(elapsed_ms):
+            number = client.event.connection
             client.connection.tick(now_ms)
             if client.home is not None and self.forwarded.is_lost(number, client.home, now_ms):
                 client.connection.told(Bye("unavailable", "the home of the session does not answer"))

@@ -21,13 +21,17 @@ from cluster.connection_point.forwarder import Forwarder
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publish_permissions import RefusedPublications
 from cluster.connection_point.publisher_credit import PublisherCredit
-from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.records import ClientPublications, Refusal, Session
 from cluster.connection_point.shared import Shared
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
+
+TOLD_EVERY = 64
+"""A client that asks for credit is told unasked after so many publications, each client at another one: else devices
+that began together would all ask in the same second."""
 
 
 class PublicationIntake:
@@ -54,7 +58,6 @@ class PublicationIntake:
     def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
         """Check publications and take them. Raises Refusal."""
         shared = self._shared
-        publications = session.publications
         count = len(frame.lengths) // 4
         size = len(frame.payload)
         if len(frame.lengths) % 4 or count == 0:
@@ -80,6 +83,12 @@ class PublicationIntake:
                 raise Refusal("malformed", "Publish.keys does not fit the publications, or they are not valid")
             if any(len(key.encode()) > KEY_BYTES for key in frame.keys):
                 raise Refusal("too_large", f"a replacing key of more than {KEY_BYTES} bytes")
+        self.take(session, frame, now_us)
+
+    def take(self, session: Session, frame: frames.Publish, now_us: int) -> None:
+        """Take the publications of a well-formed frame. Raises Refusal for a wrong sequence, or without credit."""
+        shared, publications = self._shared, session.publications
+        count, size = len(frame.lengths) // 4, len(frame.payload)
         if publications.next_sequence is None:
             if not 1 <= frame.first_sequence < 1 << 62:
                 raise Refusal("malformed", f"a first sequence of {frame.first_sequence}")
@@ -102,7 +111,7 @@ class PublicationIntake:
             frame.first_sequence,
             count,
             now_us,
-            stored,
+            frame.acknowledge == frames.ACKNOWLEDGE_STORED,
             frame.time_us,
             max(publications.settled, last - shared.flow.publish_window),
         )
@@ -144,7 +153,7 @@ class PublicationIntake:
         for (client, upto, found), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
             session = self._publisher(client)
             own = None if session is None else session.publications
-            rejected = found if own is None else own.refused.told(found)
+            rejected = found if own is None or not found else own.refused.told(found)
             if own is not None and (not own.kept_any or upto <= own.acknowledged):
                 self._acknowledge(session, client, upto, rejected, outcome)
                 continue
@@ -188,8 +197,9 @@ class PublicationIntake:
         assert upto < publications.next_sequence, f"{session.client_id}: acknowledged {upto}"
         if upto <= publications.acknowledged:
             return  # again, or late, after a recovery
-        self._shared.counters["acknowledged"] += upto - publications.acknowledged
-        self.books.enter(upto - publications.acknowledged, outcome)
+        before = publications.acknowledged
+        self._shared.counters["acknowledged"] += upto - before
+        self.books.enter(upto - before, outcome)
         if rejected:
             self._shared.counters["rejected"] += len(rejected)
             self._shared.recent.rejected(session.client_id, rejected)
@@ -197,19 +207,32 @@ class PublicationIntake:
         if publications.not_kept:
             not_kept = [one for one in publications.not_kept if one[0] <= upto]
             del publications.not_kept[: len(not_kept)]
-        self.credit.acknowledged(session, upto - publications.acknowledged, outcome[1])
+        self.credit.acknowledged(session, upto - before, outcome[1])
         publications.refused.forget(upto)
         publications.acknowledged = upto
-        while publications.unacknowledged and publications.unacknowledged[0][0].last_sequence <= upto:
-            publications.unacknowledged.popleft()
-            size = publications.sizes.popleft()
-            publications.flight_bytes -= size
-            publications.untold_bytes += size
-            self.credit.pool_bytes -= size
-        if rejected or not_kept or publications.awaited > publications.told or not self.credit.lasts(session):
+        self._free(publications)
+        if rejected or not_kept or publications.awaited > publications.told:
             self._tell(session, rejected, not_kept)
-        else:
+        elif publications.asks_for_credit:
+            if (upto + client) % TOLD_EVERY == 0:
+                self._tell(session, [], [])
+        elif self.credit.lasts(session):
             self._untold[session.key] = session
+        else:
+            self._tell(session, [], [])
+
+    def _free(self, publications: ClientPublications) -> None:
+        """Stop keeping the frames that are acknowledged."""
+        done = size = 0
+        for run, _, _ in publications.unacknowledged:
+            if run.first_sequence + run.count - 1 > publications.acknowledged:
+                break
+            size += publications.sizes[done]
+            done += 1
+        del publications.unacknowledged[:done], publications.sizes[:done]
+        publications.flight_bytes -= size
+        publications.untold_bytes += size
+        self.credit.pool_bytes -= size
 
     def _tell(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
         publications = session.publications
@@ -220,8 +243,10 @@ class PublicationIntake:
         self._shared.write(session, frames.Acknowledged(publications.told, window, window_bytes, rejected, not_kept))
 
     def tell(self, session: Session) -> None:
-        """Tell the client of acknowledgements that were put off, as its connection is about to end."""
-        if session.key in self._untold:
+        """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
+        own = session.publications
+        asks, own.asks_for_credit = own.asks_for_credit, False
+        if session.key in self._untold or (asks and own.told < own.acknowledged):
             self._tell(session, [], [])
 
     def tick(self, former_ms: int) -> None:
@@ -254,6 +279,7 @@ class PublicationIntake:
         del self._durable[publications.key & SESSION_MASK]
         self._untold.pop(session.key, None)
         publications.next_sequence = None
+        publications.asks_for_credit = False
         publications.unacknowledged.clear()
         publications.sizes.clear()
         publications.refused = RefusedPublications()

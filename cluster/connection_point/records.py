@@ -49,6 +49,8 @@ class Connection:
     paused:     the socket is not read.
     ended:      the socket is closed; frames that had come before are still handled.
     now_us:     when the last bytes came, microseconds since 1970.
+    is_translated: its frames are made in this process, from MQTT, which has a keep-alive of its own; it is not pinged.
+    checked_ms: when its deadlines were last looked at.
     pongs:      how many Pings are not answered.
     pinged:     when that Ping went out, the client had been told that everything up to this sequence is acknowledged;
                 its Pong will show that it knows. None if no Pong is awaited for that.
@@ -77,6 +79,8 @@ class Connection:
     paused: bool = False
     ended: bool = False
     now_us: int = 0
+    is_translated: bool = False
+    checked_ms: int = 0
     pongs: int = 0
     pinged: int | None = None
 
@@ -115,6 +119,7 @@ class ClientPublications:
     acknowledged:      everything up to this sequence is. told: the client was told so up to here, with its credit.
     settled:           the client is known to have read that everything up to this sequence is acknowledged.
     awaited:           the last publication of which the client is to be told at once.
+    asks_for_credit:   the client asks when it runs out of credit, so it is seldom told unasked (`direct_intake.py`).
     untold_bytes:      payload that is acknowledged, and the client has not been told.
     told_window, told_window_bytes: the window that the client was last told.
     credit_upto:       the last sequence that any window has allowed.
@@ -135,14 +140,15 @@ class ClientPublications:
     told: int = 0
     settled: int = 0
     awaited: int = 0
+    asks_for_credit: bool = False
     untold_bytes: int = 0
     told_window: int = 0
     told_window_bytes: int = 0
     credit_upto: int = 0
     standing: int = 0
     budget: PublishingBudget | None = None
-    unacknowledged: deque[tuple[Run, bytes, bytes]] = field(default_factory=deque)
-    sizes: deque[int] = field(default_factory=deque)
+    unacknowledged: list[tuple[Run, bytes, bytes]] = field(default_factory=list)
+    sizes: list[int] = field(default_factory=list)
     flight_bytes: int = 0
     refused: RefusedPublications = field(default_factory=RefusedPublications)
     kept_any: bool = False

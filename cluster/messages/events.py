@@ -62,6 +62,12 @@ class ClientBytes(NamedTuple):
     now_us: int
 
 
+class ClientReads(NamedTuple):
+    """Bytes from the sockets of several clients; the same as each of these events in turn, at less cost."""
+
+    reads: list[ClientBytes]
+
+
 class ClientClosed(NamedTuple):
     """The socket is gone, whoever closed it."""
 
@@ -194,6 +200,7 @@ Event = (
     | Authenticated
     | ClientBytes
     | ClientClosed
+    | ClientReads
     | ClientFull
     | ClientFree
     | Tick

@@ -161,20 +161,27 @@ class MqttConnection:
 
     # From the client ----------------------------------------------------------------------------------------------
 
-    def received(self, data: bytes, now_us: int) -> None:
-        """Take bytes that came from the client."""
+    def received(self, data: bytes, now_us: int) -> bool:
+        """Take bytes that came from the client; return whether there may be something to `take`."""
         self.link.now_us = now_us
         self._heard_ms = None
         if self.link.is_over:
-            return
-        for packet in self._reader.feed(data):
+            return True
+        packets = self._reader.feed(data)
+        if len(packets) == 1 and self._is_in and not self._waiting:
+            packet = packets[0]
+            if type(packet) is PublishPacket and self._publishing.publish_directly(packet):
+                self._partial_ms = None
+                return False
+        for packet in packets:
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
             else:
                 self._waiting.append(packet)
-        if not self._reader.pending:
+        if packets or not self._reader.pending:
             self._partial_ms = None
         self._work()
+        return True
 
     def _work(self) -> None:
         """Handle the packets that wait, as far as that is possible now."""
@@ -377,7 +384,7 @@ class MqttConnection:
     # Time, and the end --------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
-        """End a connection that was silent for longer than it said, or does not end a packet; called about once a
+        """End a connection that was silent for longer than it said, or does not end a packet; called at least once a
         second."""
         if self._heard_ms is None or self.is_behind:
             self._heard_ms = now_ms

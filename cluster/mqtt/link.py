@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Protocol
+
 import msgspec
 
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, Properties
 from cluster.mqtt.reasons import Reason
-from cluster.wire.frames import ClientFrame
+from cluster.wire.frames import ClientFrame, Publish
 
 RECEIVE_MAXIMUM = 20
 """Publications of QoS 1 and 2 that a client may have underway."""
@@ -43,12 +45,25 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return max(min(PACKET_BYTES, self.publication_bytes * 3 // 4), 1024)
 
 
+class DirectPath(Protocol):
+    """Takes a publication at less cost than `Link.to_broker`; see `connection_point/direct_intake.py`."""
+
+    def publish(self, frame: Publish, now_us: int) -> bool:
+        """Take a frame; return False if that is not possible at the moment."""
+        ...
+
+    def ask_for_credit(self) -> None:
+        """Have acknowledgements sent; of those that no client waits for, few are sent unasked."""
+        ...
+
+
 class Link:
     """One client's link.
 
     version:   of MQTT. client_id: under which others know the client.
     now_us:    microseconds since 1970.
     to_broker: frames for the connection point; to_client: bytes for the client. Whoever carries them takes them out.
+    direct:    takes single publications in place of to_broker; None where there is no such path.
     is_over:   the translation has ended the connection; nothing more is read or written.
     limit:     the longest packet that the client takes; 0 for any.
     explains:  the client wants to know in words what was wrong.
@@ -60,6 +75,7 @@ class Link:
         self.now_us = 0
         self.to_broker: list[ClientFrame] = []
         self.to_client: list[bytes] = []
+        self.direct: DirectPath | None = None
         self.is_over = False
         self.limit = 0
         self.explains = True

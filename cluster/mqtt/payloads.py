@@ -20,9 +20,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import Meta
 
 from cluster.errors import ConfigError
 from cluster.mqtt.topics import is_topic, topic_of_client
@@ -37,8 +38,14 @@ TEXT_BYTES = 256
 """How long a payload that is no JSON may be to count as a value."""
 
 _INTEGER_LOWEST, _INTEGER_END = -(2**63), 2**64
-_KNOWN_TOPICS = 10_000
+_KNOWN_TOPICS = 50_000
+_KNOWN_TOPIC_LENGTH = 256
+_BACKSLASH = ord("\\")
 _PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")
+
+_FlatName = Annotated[str, Meta(min_length=1, max_length=NAME_BYTES // 4)]
+_FlatValue = Annotated[int, Meta(ge=_INTEGER_LOWEST, le=2**63 - 1)] | float | str | bool | None
+_decode_flat = msgspec.json.Decoder(dict[_FlatName, _FlatValue]).decode
 
 
 class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -50,11 +57,14 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _TopicMeaning(msgspec.Struct, frozen=True):
-    """What a topic says about its payloads: the attributes that come from it, and from where to take the others."""
+    """What a topic says about its payloads: the attributes from its levels, and from where to take the others."""
 
     attributes: dict[str, str]
     root: tuple[str, ...] = ()
     value: str = "value"
+
+
+_WITHOUT_RULE = _TopicMeaning({})
 
 
 class _CompiledRule:
@@ -101,7 +111,7 @@ class _CompiledRule:
         value = _PLACE.sub(lambda place: levels[place[1]], self._value)
         if not value or value == "topic" or len(value.encode()) > NAME_BYTES:
             value = "value"
-        return _TopicMeaning({**levels, "topic": topic}, self._root, value)
+        return _TopicMeaning(levels, self._root, value)
 
 
 class PayloadReader:
@@ -127,9 +137,32 @@ class PayloadReader:
 
         topic: a valid one. taken: how many attributes the publication has besides.
         """
-        meaning = self._known.get(topic) or self._meaning(topic)
+        meaning = (self._known.get(topic) or self._meaning(topic)) if self._rules else _WITHOUT_RULE
+        room = self._room - len(meaning.attributes) - taken - 1
+        found = None if meaning.root else self._read_flat(payload, room)
+        if found is None:
+            found = self._read(payload, meaning, room)
+        # Last, so that no payload can pretend another topic.
+        found |= meaning.attributes
+        found["topic"] = topic
+        return found
+
+    def _read_flat(self, payload: bytes, room: int) -> dict[str, Value] | None:
+        """Return the attributes of the usual payload, a flat JSON object of which nothing is left out; else None.
+
+        The decoder checks the limits, several times as fast as `_read`. Only an escape can put a null into a name.
+        """
+        if payload.rfind(b"{") != 0 or len(payload) > self._string_bytes or _BACKSLASH in payload:
+            return None
+        try:
+            found = _decode_flat(payload)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return None
+        return found if len(found) <= room and "topic" not in found else None
+
+    def _read(self, payload: bytes, meaning: _TopicMeaning, room: int) -> dict[str, Value]:
+        """Return the attributes of any payload, at most `room` of them."""
         found: dict[str, Value] = {}
-        room = self._room - len(meaning.attributes) - taken
         try:
             content: Any = self._decode(payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -140,8 +173,6 @@ class PayloadReader:
             self._flatten(content, "", 0, found, room)
         elif content is not None and type(content) is not list:
             self._add(meaning.value, content, found, room)
-        # Last, so that no payload can pretend another topic.
-        found.update(meaning.attributes)
         return found
 
     def _meaning(self, topic: str) -> _TopicMeaning:
@@ -150,10 +181,11 @@ class PayloadReader:
             if meaning is not None:
                 break
         else:
-            meaning = _TopicMeaning({"topic": topic})
+            meaning = _WITHOUT_RULE
         if len(self._known) >= _KNOWN_TOPICS:
             self._known.clear()
-        self._known[topic] = meaning
+        if len(topic) <= _KNOWN_TOPIC_LENGTH:
+            self._known[topic] = meaning
         return meaning
 
     def _flatten(self, content: dict[str, Any], prefix: str, depth: int, found: dict[str, Value], room: int) -> None:

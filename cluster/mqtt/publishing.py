@@ -17,10 +17,18 @@ from hashlib import sha256
 import msgspec
 
 from cluster.mqtt.link import RECEIVE_MAXIMUM, Link, Settings
-from cluster.mqtt.packets import Properties, PubackPacket, PubcompPacket, PublishPacket, PubrecPacket, Will
+from cluster.mqtt.packets import (
+    NO_PROPERTIES,
+    Properties,
+    PubackPacket,
+    PubcompPacket,
+    PublishPacket,
+    PubrecPacket,
+    Will,
+)
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import Reason, ViolationError
-from cluster.wire.content import Content, content_attributes
+from cluster.wire.content import Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
     ACKNOWLEDGE_NONE,
@@ -34,7 +42,10 @@ from cluster.wire.frames import (
 )
 
 _encode = msgspec.msgpack.Encoder().encode
+_length = struct.Struct("<I").pack
 
+DIRECT_BYTES = 2048
+"""The longest payload that takes the direct path, on which a client does not wait for its turn."""
 
 _BROKERS_OWN = ("$SYS/", "$share/")
 _REFUSED = Reason.NOT_AUTHORIZED, ""
@@ -47,7 +58,7 @@ def retained_key(topic: str) -> str:
     return topic if len(encoded) <= KEY_BYTES else f"topic:{sha256(encoded).hexdigest()}"
 
 
-class _Unanswered(msgspec.Struct):
+class _Unanswered(msgspec.Struct, gc=False):
     """A publication that is not acknowledged.
 
     clearing: the request that must be done as well before the client gets its answer; 0 for none.
@@ -67,6 +78,8 @@ class Publishing:
 
     _window_upto:    the last sequence that the connection point takes for now; _window_bytes: of what is unanswered.
     _unanswered:     in their order. _outcomes: of those that are acknowledged and still have to wait, by sequence.
+    _unlisted_upto, _unlisted_bytes: the last sequence and the size of unacknowledged publications of QoS 0 that took
+                     the direct path. They get no answer, so they are not in _unanswered.
     _clearing:       requests underway that end a retained publication.
     _to_be_released: packet identifiers of QoS 2 for which PUBREL has not come, and whether PUBREC was sent.
     _batch:          publications that go into one frame, as they are acknowledged alike and valid for as long.
@@ -84,6 +97,7 @@ class Publishing:
         self._outcomes: dict[int, tuple[Reason, str]] = {}
         self._clearing: set[int] = set()
         self._underway_bytes = 0
+        self._unlisted_upto = self._unlisted_bytes = 0
         self._to_be_released: dict[int, bool] = {}
         self._numbered = 0
         self._batch: list[bytes] = []
@@ -115,10 +129,9 @@ class Publishing:
                 raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, text)
             self._packed = packet, self._pack(packet)
         data = self._packed[1]
-        kept, kept_bytes = (0, 0) if self._will is None else (1, len(self._will[1]))
-        if self._next + kept > self._window_upto or (
-            self._unanswered and self._underway_bytes + len(data) + kept_bytes > self._window_bytes
-        ):
+        if not self._has_credit(len(data)):
+            if self._link.direct is not None:
+                self._link.direct.ask_for_credit()
             return False
         self._packed = None
         clearing = 0
@@ -146,6 +159,42 @@ class Publishing:
         self._count(packet)
         return True
 
+    def publish_directly(self, packet: PublishPacket) -> bool:
+        """Publish an ordinary reading by the direct path; return False if nothing was done, and it needs `publish`."""
+        link, qos, sequence = self._link, packet.qos, self._next
+        if link.direct is None or link.to_broker or qos == 2 or self._numbered >= RECEIVE_MAXIMUM:
+            return False
+        if not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$":
+            return False
+        try:
+            data = self._pack(packet)
+        except ViolationError:
+            return False
+        size = len(data)
+        valid_ms, key = _validity(packet)
+        acknowledge = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE
+        frame = Publish(sequence, acknowledge, _length(size), data, valid_ms, 0, [key] if key else [])
+        if not self._has_credit(size) or not link.direct.publish(frame, link.now_us):
+            return False
+        self._next = sequence + 1
+        self._underway_bytes += size
+        if qos:
+            self._unanswered.append(_Unanswered(sequence, size, packet.packet_id, qos))
+            self._numbered += 1
+        else:
+            self._unlisted_upto = sequence
+            self._unlisted_bytes += size
+        return True
+
+    def _has_credit(self, size: int) -> bool:
+        """Tell whether a publication of this size may be sent, with credit left for the will."""
+        last = self._next
+        if self._will is not None:
+            last += 1
+            size += len(self._will[1])
+        underway = self._underway_bytes
+        return last <= self._window_upto and (not underway or underway + size <= self._window_bytes)
+
     def _count(self, packet: PublishPacket) -> None:
         """Take note of a packet identifier that is in use."""
         if packet.qos:
@@ -155,25 +204,16 @@ class Publishing:
 
     def _pack(self, packet: PublishPacket) -> bytes:
         """Return the publication: its content, and the attributes as far as there is room."""
-        properties = packet.properties
-        indicator = properties.payload_format_indicator
-        content = Content(
-            payload=packet.payload,
-            qos=packet.qos,
-            retain=packet.retain,
-            is_text=None if indicator is None else bool(indicator),
-            expires_s=properties.message_expiry_interval,
-            content_type=properties.content_type,
-            response_topic=properties.response_topic,
-            correlation_data=properties.correlation_data,
-            user_property=properties.user_property,
-        )
         settings = self._settings
-        carried = content_attributes(content, settings.string_bytes)
+        if packet.properties is NO_PROPERTIES:
+            carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
+        else:
+            carried = content_attributes(_content(packet), settings.string_bytes)
         if len(carried) < settings.attributes:
             data = _encode({**carried, **self._payloads.attributes(packet.topic, packet.payload, len(carried))})
-            if len(data) > settings.publication_bytes:
-                data = _encode({**carried, "topic": packet.topic})
+            if len(data) <= settings.publication_bytes:
+                return data
+            data = _encode({**carried, "topic": packet.topic})
             if len(data) <= settings.publication_bytes:
                 return data
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
@@ -201,7 +241,13 @@ class Publishing:
                 self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
         for sequence, text in frame.not_kept:
             self._outcomes.setdefault(sequence, (Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"))
+        if frame.upto >= self._unlisted_upto:
+            self._underway_bytes -= self._unlisted_bytes
+            self._unlisted_bytes = 0
         self._answer()
+        if self._outcomes:  # those of unlisted publications are told to nobody
+            listed = {one.sequence for one in self._unanswered}
+            self._outcomes = {sequence: told for sequence, told in self._outcomes.items() if sequence in listed}
 
     def cleared(self, request: int, refusal: str = "") -> bool:
         """Take the end of a request; return False if it is not one that ends a retained publication.
@@ -265,9 +311,26 @@ class Publishing:
         valid_ms, key = _validity(packet)
         first = self._next if next_sequence is None else next_sequence
         self._next += 1
-        lengths, keys = struct.pack("<I", len(data)), [key] if valid_ms else []
+        lengths, keys = _length(len(data)), [key] if valid_ms else []
         published = Publish(first, ACKNOWLEDGE_MATCHED, lengths, data, valid_ms, 0, keys)
         return [published] if valid_ms or not key else [Unpublish(self._link.new_request(), None, 0, key), published]
+
+
+def _content(packet: PublishPacket) -> Content:
+    """Return what subscribers get unaltered."""
+    properties = packet.properties
+    indicator = properties.payload_format_indicator
+    return Content(
+        payload=packet.payload,
+        qos=packet.qos,
+        retain=packet.retain,
+        is_text=None if indicator is None else bool(indicator),
+        expires_s=properties.message_expiry_interval,
+        content_type=properties.content_type,
+        response_topic=properties.response_topic,
+        correlation_data=properties.correlation_data,
+        user_property=properties.user_property,
+    )
 
 
 def _validity(packet: PublishPacket) -> tuple[int, str]:

@@ -39,14 +39,14 @@ _PUBLISH_FLAGS: dict[int, tuple[int, bool, bool]] = {
 }
 """First byte of a PUBLISH -> (qos, retain, duplicate)."""
 
-_KNOWN_TOPICS = 10_000
+_KNOWN_TOPICS = 50_000
 _KNOWN_TOPIC_BYTES = 256
 
 
 class KnownTopics:
     """Topic names that were checked, by their bytes; all connections of a process may share one.
 
-    It is emptied when it holds 10,000 names, and never holds one of more than 256 bytes.
+    It is emptied when it holds 50,000 names, and never holds one of more than 256 bytes.
     """
 
     def __init__(self) -> None:

@@ -35,6 +35,8 @@ def is_topic(value: object) -> TypeGuard[str]:
     """Tell whether a value can be the topic of a publication."""
     if type(value) is not str or not value or "+" in value or "#" in value:
         return False
+    if value.isascii():
+        return value.isprintable() and len(value) <= LENGTH_MAX
     try:
         encoded = value.encode()
         return len(encoded) <= LENGTH_MAX and text_of(encoded) == value

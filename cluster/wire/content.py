@@ -23,6 +23,9 @@ CONTENT = "\0content"
 
 _PACKED = CONTENT.encode()
 _PLAIN, _RETAINED, _BINARY, _PROPERTIES = 0x40, 1, 2, 4
+_CONTINUED = f"{CONTENT}1"
+_PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
+"""The first two characters of the usual content, text without properties -> (qos, retain)."""
 
 _Text = Annotated[str, Meta(pattern="^[^\\0]*$")]
 """As MQTT has it: a receiver ends the connection on which a text with a null character comes."""
@@ -49,10 +52,8 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def has_properties(self) -> bool:
         """Whether there is more than payload, QoS and the retain flag."""
-        return bool(self.user_property) or any(
-            one is not None
-            for one in (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
-        )
+        others = (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
+        return bool(self.user_property) or others != (None, None, None, None, None)
 
 
 _decode_properties = msgspec.json.Decoder(Content).decode
@@ -60,17 +61,26 @@ _decode_properties = msgspec.json.Decoder(Content).decode
 
 def content_attributes(content: Content, string_bytes: int) -> dict[str, str]:
     """Return the attributes that carry a content. string_bytes: how long an attribute's value may be."""
-    marks = _PLAIN | (_RETAINED if content.retain else 0)
-    try:
-        text = content.payload.decode()
-    except UnicodeDecodeError:
-        text = b64encode(content.payload).decode()
-        marks |= _BINARY
+    properties = ""
     if content.has_properties:
+        properties = msgspec.json.encode(msgspec.structs.replace(content, payload=b"", qos=0, retain=False)).decode()
+    return payload_attributes(content.payload, content.qos, content.retain, string_bytes, properties)
+
+
+def payload_attributes(
+    payload: bytes, qos: int, retain: bool, string_bytes: int, properties: str = ""
+) -> dict[str, str]:
+    """Return the attributes that carry a content, given in its parts. properties: as JSON; "" for none."""
+    marks = _PLAIN | _RETAINED if retain else _PLAIN
+    try:
+        text = payload.decode()
+    except UnicodeDecodeError:
+        text = b64encode(payload).decode()
+        marks |= _BINARY
+    if properties:
         marks |= _PROPERTIES
-        properties = msgspec.structs.replace(content, payload=b"", qos=0, retain=False)
-        text = msgspec.json.encode(properties).decode() + "\n" + text
-    text = f"{content.qos}{chr(marks)}{text}"
+        text = f"{properties}\n{text}"
+    text = "012"[qos] + chr(marks) + text
     if 4 * len(text) <= string_bytes or (text.isascii() and len(text) <= string_bytes):
         return {CONTENT: text}
     step = string_bytes if text.isascii() else max(string_bytes // 4, 1)
@@ -84,6 +94,8 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
     text = attributes.pop(CONTENT, None)
     if text is None:
         return None
+    if type(text) is str and _CONTINUED not in attributes and (plain := _PLAIN_HEADS.get(text[:2])) is not None:
+        return Content(payload=text[2:].encode(), qos=plain[0], retain=plain[1])
     number = 1
     while (more := attributes.pop(f"{CONTENT}{number}", None)) is not None:
         text = f"{text}{more}"

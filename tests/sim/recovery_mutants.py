@@ -54,10 +54,10 @@ def one_run_not_sent_again(replace: Replace) -> None:
         oldest = {}
         for number, session in self._shared.sessions.items():
             if len(session.publications.unacknowledged) > 1:
-                oldest[number] = session.publications.unacknowledged.popleft()
+                oldest[number] = session.publications.unacknowledged.pop(0)
         original(self, epoch)
         for number, taken in oldest.items():
-            self._shared.sessions[number].publications.unacknowledged.appendleft(taken)
+            self._shared.sessions[number].publications.unacknowledged.insert(0, taken)
 
     replace(ViewChanges, "resume", go_on)
 

@@ -31,11 +31,6 @@ class ResidentSessions:
         return list(self._sessions)
 
     @property
-    def queued(self) -> int:
-        """How many notifications wait in all sessions; those that are underway are not counted."""
-        return sum(session.queued for session in self._sessions.values())
-
-    @property
     def full(self) -> bool:
         """Whether there is no room for another session."""
         return len(self._sessions) >= self._config.durable.sessions

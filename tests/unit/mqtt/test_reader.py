@@ -200,9 +200,9 @@ def test_known_topics_are_bounded_and_shared() -> None:
     readers = [PacketReader(1000, topics=topics) for _ in range(2)]
     for reader in readers:
         reader.feed(encode(ConnectPacket(version=4, client_id="x"), 4))
-        for number in range(12_000):
+        for number in range(51_000):
             reader.feed(packet(0x30, f"t/{number}"))
-            assert len(topics.names) <= 10_000
+            assert len(topics.names) <= 50_000
     readers[0].feed(encode(PublishPacket("x" * 300, b""), 4))
     assert b"x" * 300 not in topics.names
 

@@ -1,0 +1,82 @@
+"""Gathers the small messages of many clients for a few milliseconds, so that they cross the layers as one batch.
+
+A batch wakes four processes seven times, which takes about half a millisecond of processor time whether it holds one
+publication or fifty. Devices send one reading at a time, so without gathering nearly each reading would be a batch.
+
+A read is *sporadic* if it is small and its client was silent before it. Only sporadic reads wait, and only while there
+are many. So there is no added delay in a quiet cluster, for a client that sends much, or for one that sends its next
+message as soon as it has an answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from cluster.messages import ClientBytes, ClientReads, Event
+
+SMALL_BYTES = 2048
+SILENT_US = 40_000
+"""A read is sporadic if it has at most SMALL_BYTES, and the client's last one was at least SILENT_US ago."""
+MANY_READS = 30
+COUNTED_US = 100_000
+"""Sporadic reads are gathered while MANY_READS of them come within COUNTED_US: from 300 a second on."""
+BATCH_READS = 64
+"""So many reads are handed on without waiting for more: a larger batch saves little, and takes longer in each layer."""
+
+
+class Gathering:
+    """Hands the clients' bytes to the machine, each client's in their order.
+
+    wait_ms:  how long a read may wait; 0 for not at all.
+    _waiting: by connection, the read that waits. _heard_us: by connection, the time of its last read.
+    _count:   sporadic reads since _counted_from_us. _is_busy: the last MANY_READS came within COUNTED_US.
+    """
+
+    def __init__(self, dispatch: Callable[[Event], None]) -> None:
+        self._dispatch = dispatch
+        self.wait_ms = 0
+        self._waiting: dict[int, ClientBytes] = {}
+        self._heard_us: dict[int, int] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._count = self._counted_from_us = 0
+        self._is_busy = False
+
+    def take(self, read: ClientBytes) -> None:
+        """Hand a read to the machine, at once or with the next batch."""
+        connection, data, now_us = read
+        silent_us = now_us - self._heard_us.get(connection, now_us)
+        self._heard_us[connection] = now_us
+        if connection in self._waiting:
+            self._dispatch(self._waiting.pop(connection))
+        if silent_us < SILENT_US or len(data) > SMALL_BYTES or not self.wait_ms or not self._count_sporadic(now_us):
+            self._dispatch(read)
+            return
+        self._waiting[connection] = read
+        if len(self._waiting) >= BATCH_READS:
+            self.flush()
+        elif self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self.flush)
+
+    def _count_sporadic(self, now_us: int) -> bool:
+        """Count a sporadic read; return whether there are many."""
+        self._count += 1
+        in_time = 0 <= now_us - self._counted_from_us <= COUNTED_US
+        if self._count >= MANY_READS or not in_time:
+            self._is_busy, self._count, self._counted_from_us = in_time, 0, now_us
+        return self._is_busy
+
+    def flush(self) -> None:
+        """Hand on all reads that wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._waiting:
+            waiting, self._waiting = self._waiting, {}
+            self._dispatch(ClientReads(list(waiting.values())))
+
+    def closed(self, connection: int) -> None:
+        """Hand on what waits of a connection that has ended, and forget it."""
+        self._heard_us.pop(connection, None)
+        if connection in self._waiting:
+            self._dispatch(self._waiting.pop(connection))

@@ -1,0 +1,43 @@
+"""The direct path from an MQTT client's single publication into the next batch.
+
+On the general path a packet becomes a frame, which is encoded, waits for its client's turn, and is decoded and checked.
+For a device that sends one small reading at a time, that costs three times as much as all the rest. The direct path
+is open while nothing of the client waits; credit and permissions apply on both.
+"""
+
+from __future__ import annotations
+
+from cluster.connection_point.publication_intake import PublicationIntake
+from cluster.connection_point.records import Connection, Refusal
+from cluster.connection_point.shared import Shared
+from cluster.wire.frames import Publish
+
+
+class DirectIntake:
+    """The direct path of one connection."""
+
+    __slots__ = ("_connection", "_intake", "_shared")
+
+    def __init__(self, shared: Shared, intake: PublicationIntake, connection: Connection) -> None:
+        self._shared = shared
+        self._intake = intake
+        self._connection = connection
+
+    def publish(self, frame: Publish, now_us: int) -> bool:
+        """Take a well-formed frame; return False if it was not taken, and has to go the general path."""
+        shared, connection = self._shared, self._connection
+        session = connection.session
+        if session is None or connection.paused or shared.recovering:
+            return False
+        shared.time_us = now_us
+        try:
+            self._intake.take(session, frame, now_us)
+        except Refusal:
+            return False  # the general path refuses it too, and ends the connection
+        session.publications.asks_for_credit = True
+        return True
+
+    def ask_for_credit(self) -> None:
+        """Have the client told of all acknowledgements, as it has run out of credit."""
+        if self._connection.session is not None:
+            self._intake.tell(self._connection.session)
