@@ -6,6 +6,7 @@ In the order of reading:
     lanes.py, transport.py  lanes between processes, over TCP
     clients.py, client_socket.py, acceptor.py
                             clients' connections
+    gathering.py            ... whose single small messages become batches; open_files.py: how many there may be
     tls_socket.py, handshakes.py, certificate_files.py
                             ... and their TLS
     performers.py           what a shell needs of those who start processes, write files and check logins
