@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from cluster.errors import FilterError
 from cluster.folding import expression
 from cluster.folding.expression import (
     TESTED,
@@ -37,8 +39,9 @@ from cluster.folding.expression import (
 )
 from cluster.folding.windows import NEVER, Kept, Members, NewestValue, SlidingWindow, Tally
 from cluster.language import geo
+from cluster.language.context import Context, ContextName, bound_predicate, names_of
 from cluster.language.evaluate import evaluate
-from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
+from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate
 
 Attributes = Mapping[str, Any]
 Memory = list[Kept]
@@ -65,8 +68,9 @@ NOTHING: Attributes = {}
 class RowMemory:
     """The functions of the row that some expressions use: what is kept for them, and how it changes."""
 
-    def __init__(self, *nodes: Node | None, most: int) -> None:
-        """most: values in a window, and sensors that are counted, at most."""
+    def __init__(self, *nodes: Node | None, most: int, context: Context) -> None:
+        """most: values in a window, and sensors that are counted, at most. context: read at each evaluation."""
+        self._context = context
         self._most = most
         self._functions: list[RowFunction] = []
         self._places: dict[str, int] = {}
@@ -171,6 +175,9 @@ class RowMemory:
         if isinstance(node, PresentValue):
             name = node.name
             return lambda attributes, memory: attributes.get(name)
+        if isinstance(node, ContextName):
+            context = self._context
+            return lambda attributes, memory: context.get(node.name)
         if isinstance(node, Arithmetic):
             return _arithmetic(_ARITHMETIC[node.operator], self._value(node.left), self._value(node.right))
         if isinstance(node, Absolute):
@@ -182,7 +189,7 @@ class RowMemory:
 
             return absolute
         if isinstance(node, Distance):
-            return _distance(node)
+            return _distance(node, self._context)
         return self._row_function(node)
 
     def _row_function(self, node: RowFunction) -> Evaluator:
@@ -220,15 +227,16 @@ class RowMemory:
             # An attribute that is null differs from one that is absent, for `is null` alone.
             return self._condition(Placed(msgspec.structs.replace(node.predicate, attribute=node.operand.name)))
         if isinstance(node, Tested):
-            operand, predicate = self._value(node.operand), node.predicate
+            operand, holds = self._value(node.operand), _predicate(node.predicate, self._context)
 
             def tested(attributes: Attributes, memory: Memory) -> bool | None:
                 value = operand(attributes, memory)
-                return evaluate(predicate, NOTHING if value is None else {TESTED: value})
+                return holds(NOTHING if value is None else {TESTED: value})
 
             return tested
         if isinstance(node, Placed):
-            return lambda attributes, memory: evaluate(node.predicate, attributes)
+            placed = _predicate(node.predicate, self._context)
+            return lambda attributes, memory: placed(attributes)
         if isinstance(node, Negated):
             negated = self._condition(node.operand)
 
@@ -310,15 +318,32 @@ def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Ev
     return arithmetic
 
 
-def _distance(node: Distance) -> Evaluator:
+def _predicate(predicate: Predicate, context: Context) -> Callable[[Attributes], bool | None]:
+    """Return the test of a predicate. It is unknown while a `$name` in it has no value, or an unsuitable one."""
+    if not names_of(predicate):
+        return partial(evaluate, predicate)
+
+    def holds(attributes: Attributes) -> bool | None:
+        try:
+            bound = bound_predicate(predicate, context)
+        except FilterError:
+            return None
+        return None if bound is None else evaluate(bound, attributes)
+
+    return holds
+
+
+def _distance(node: Distance, context: Context) -> Evaluator:
+    def degrees(written: float | ContextName) -> Any:
+        return context.get(written.name) if isinstance(written, ContextName) else written
+
     def distance(attributes: Attributes, memory: Memory) -> float | None:
-        latitude, longitude = attributes.get(node.latitude), attributes.get(node.longitude)
-        if type(latitude) not in (int, float) or type(longitude) not in (int, float):
-            return None
-        assert latitude is not None
-        assert longitude is not None
-        if not geo.is_place(latitude, longitude):
-            return None
-        return geo.metres_between(latitude, longitude, node.to_latitude, node.to_longitude)
+        here: tuple[Any, Any] = attributes.get(node.latitude), attributes.get(node.longitude)
+        there = degrees(node.to_latitude), degrees(node.to_longitude)
+        return geo.metres_between(*here, *there) if _is_place(*here) and _is_place(*there) else None
 
     return distance
+
+
+def _is_place(latitude: Any, longitude: Any) -> bool:
+    return type(latitude) in (int, float) and type(longitude) in (int, float) and geo.is_place(latitude, longitude)

@@ -21,6 +21,7 @@ from cluster.folding.compiled import NOTHING, Attributes, RowMemory
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
 from cluster.folding.windows import NEVER, Kept
+from cluster.language.context import Context
 
 OFF, PENDING, ON, ENDING = range(4)
 
@@ -39,9 +40,9 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
 class ConditionRule(Rule):
     """Tells "entered" and "left"."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.when is not None
-        self._memory = RowMemory(query.when, query.until, most=limits.parts)
+        self._memory = RowMemory(query.when, query.until, most=limits.parts, context=context)
         self._when = self._memory.compile(query.when)
         self._until = None if query.until is None else self._memory.compile(query.until)
         self._lasting_us = query.lasting or 0

@@ -9,6 +9,7 @@ received before with the same key.
                               Also min, max, sum and count
     how_many(sensor, no2 > 4) how many sensors' newest reading satisfies this; without a condition, how many there are
     told(no2)                 the value when something was last told about this key
+    $limit                    the value in the client's context at this moment
     abs(x)                    the absolute value
     distance(lat, lon, 40.4, -3.7)   metres to a place
 
@@ -21,6 +22,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from cluster.language.context import ContextName
 from cluster.language.tree import Predicate, Scalar
 
 AGGREGATES = ("mean", "min", "max", "sum", "count")
@@ -58,8 +60,8 @@ class Distance(msgspec.Struct, frozen=True):
 
     latitude: str
     longitude: str
-    to_latitude: float
-    to_longitude: float
+    to_latitude: float | ContextName
+    to_longitude: float | ContextName
 
 
 class LastValue(msgspec.Struct, frozen=True):
@@ -142,7 +144,18 @@ class NotTrue(msgspec.Struct, frozen=True):
 
 TESTED = "x"
 
-ValueNode = Constant | PresentValue | Arithmetic | Absolute | Distance | LastValue | LastTold | Aggregate | HowMany
+ValueNode = (
+    Constant
+    | ContextName
+    | PresentValue
+    | Arithmetic
+    | Absolute
+    | Distance
+    | LastValue
+    | LastTold
+    | Aggregate
+    | HowMany
+)
 ConditionNode = Compared | Tested | Placed | Negated | AllOf | AnyOf | NotTrue
 Node = ValueNode | ConditionNode
 RowFunction = LastValue | LastTold | Aggregate | HowMany

@@ -12,10 +12,14 @@
     product     = factor { ("*" | "/") factor }
     factor      = "-" factor | literal | name | function | "(" condition ")" [ "is" "not" "true" ]
 
+`$name` may stand for any literal.
 An expression ends where nothing of this can follow, so the words behind it need not be reserved.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
 
 from cluster.errors import FilterError
 from cluster.folding import expression
@@ -45,6 +49,7 @@ from cluster.folding.expression import (
 )
 from cluster.folding.lexer import SECOND, rule_tokens
 from cluster.language import tree
+from cluster.language.context import ContextName, predicate_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.tree import Predicate, Scalar
 
@@ -55,6 +60,8 @@ VALUES = 256
 """Values in one expression, at most: it is evaluated by functions that call each other as deep."""
 ROW_FUNCTIONS_MOST = 16
 """Functions of the row in one expression, at most: each keeps something for each key."""
+
+Item = TypeVar("Item")
 
 _KINDS = ("null", "number", "string", "bool")
 _TEXT_TESTS = ("starts_with", "ends_with", "contains", "like")
@@ -163,7 +170,9 @@ class ExpressionParser:
         kind, value, position = self.tokens[self.at]
         if kind == "error":
             return FilterError(str(value), position=position)
-        if found:
+        if found and kind == "context":
+            reason = f"{reason}, found ${value:.40}, which can stand only for a value in an expression"
+        elif found:
             shown = "the end" if kind == "end" else repr(value) if kind in ("literal", "name", "quoted") else repr(kind)
             reason = f"{reason}, found {shown if len(shown) <= 40 else shown[:37] + '...'}"
         return FilterError(reason, position=position)
@@ -241,13 +250,13 @@ class ExpressionParser:
         try:
             predicate: Predicate
             if kind == "between":
-                low = self.literal()
+                low = self._literal_or_name()
                 self.expect("and")
-                predicate = tree.between(TESTED, low, self.literal())
+                predicate = predicate_of(tree.Range, TESTED, low, self._literal_or_name())
             elif kind == "in":
-                predicate = tree.member_of(TESTED, self.literals())
+                predicate = predicate_of(tree.Membership, TESTED, tuple(self._list(self._literal_or_name)))
             elif kind in _TEXT_TESTS:
-                predicate = tree.string_match(TESTED, kind, self.literal())
+                predicate = predicate_of(tree.StringMatch, TESTED, kind, self._literal_or_name())
             else:
                 self.at -= 1
                 raise self.error("expected between, in, starts_with, ends_with, contains or like after not", found=True)
@@ -257,13 +266,24 @@ class ExpressionParser:
 
     def literals(self) -> list[Scalar]:
         """Read a list of values in parentheses."""
+        return self._list(self.literal)
+
+    def _context_name(self) -> ContextName | None:
+        """Read `$name`, if that comes next."""
+        name = str(self.tokens[self.at][1])
+        return ContextName(name) if self.accept("context") else None
+
+    def _literal_or_name(self) -> Scalar | ContextName:
+        return self._context_name() or self.literal()
+
+    def _list(self, read: Callable[[], Item]) -> list[Item]:
         self.expect("(")
-        values = [self.literal()]
+        values = [read()]
         while self.accept(","):
             if len(values) == self.limits.list_values:
                 limit = self.limits.list_values
                 raise FilterError(f"a list of more than {limit} values", position=self.position, limit=limit)
-            values.append(self.literal())
+            values.append(read())
         self.expect(")")
         return values
 
@@ -278,20 +298,20 @@ class ExpressionParser:
             return Placed(tree.kind_test(name, kind))
         latitude, longitude, numbers = self._place_arguments(4 if kind == "within" else 3)
         try:
-            make = tree.within if kind == "within" else tree.near
-            return Placed(make(latitude, longitude, *numbers))
+            shape = tree.WithinBox if kind == "within" else tree.NearPoint
+            return Placed(predicate_of(shape, latitude, longitude, *numbers))
         except FilterError as error:
             raise _placed(error, position) from error
 
-    def _place_arguments(self, count: int) -> tuple[str, str, list[float]]:
+    def _place_arguments(self, count: int) -> tuple[str, str, list[float | ContextName]]:
         self.expect("(")
         latitude = self.name()
         self.expect(",")
         longitude = self.name()
-        numbers: list[float] = []
+        numbers: list[float | ContextName] = []
         for _ in range(count):
             self.expect(",")
-            numbers.append(self.number("a number"))
+            numbers.append(self._context_name() or self.number("a number"))
         self.expect(")")
         return latitude, longitude, numbers
 
@@ -342,6 +362,8 @@ class ExpressionParser:
         if kind == "literal":
             self.at += 1
             return Constant(value)
+        if self.accept("context"):
+            return ContextName(str(value))
         if kind == "name" and self.tokens[self.at + 1][0] == "(":
             self._check_depth(depth)
             return self._function(str(value), depth + 1)
@@ -375,10 +397,10 @@ class ExpressionParser:
         if name == "distance":
             latitude, longitude, (south, east) = self._place_arguments(2)
             try:
-                checked = tree.near(latitude, longitude, south, east, 0)
+                predicate_of(tree.NearPoint, latitude, longitude, south, east, 0)
             except FilterError as error:
                 raise _placed(error, position) from error
-            return Distance(latitude, longitude, checked.centre_latitude, checked.centre_longitude)
+            return Distance(latitude, longitude, south, east)
         self.expect("(")
         found = self._one_argument(name, depth)
         self.expect(")")

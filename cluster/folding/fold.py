@@ -33,6 +33,7 @@ from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, Told
 from cluster.folding.silence import SilenceRow, SilenceRule, WatchedConditionRule, WatchedRow
 from cluster.folding.top import TopRow, TopRule
 from cluster.folding.windows import NEVER
+from cluster.language.context import NO_CONTEXT, Context
 
 AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
 FARTHEST_US = 1 << 61
@@ -78,9 +79,17 @@ class Fold:
     """
 
     def __init__(
-        self, query: Query, since_us: int, limits: FoldLimits | None = None, budget: FoldBudget | None = None
+        self,
+        query: Query,
+        since_us: int,
+        limits: FoldLimits | None = None,
+        budget: FoldBudget | None = None,
+        context: Context = NO_CONTEXT,
     ) -> None:
-        """since_us: when it begins, by the fold's clock; budget: what it shares with other folds."""
+        """since_us: when it begins, by the fold's clock; budget: what it shares with other folds.
+
+        context: the values of `$names`; its owner may change them at any time.
+        """
         self.query = query
         self.limits = limits or FoldLimits()
         self.rows: dict[Key, AnyRow] = {}
@@ -89,7 +98,7 @@ class Fold:
         self.clock_us = 0 if query.at is not None else since_us
         self._budget = budget or FoldBudget(self.limits.keys, NEVER)
         self._weigh_itself()
-        self._rule = _rule_of(query, self.limits)
+        self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
         self.last_key: Key | None = None
         self._is_full = False
@@ -325,11 +334,15 @@ class Fold:
             heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
 
 
-def _rule_of(query: Query, limits: FoldLimits) -> Rule:
+def _rule_of(query: Query, limits: FoldLimits, context: Context) -> Rule:
     if query.rule == "when":
-        return ConditionRule(query, limits) if query.silent is None else WatchedConditionRule(query, limits)
+        return (
+            ConditionRule(query, limits, context)
+            if query.silent is None
+            else WatchedConditionRule(query, limits, context)
+        )
     if query.rule == "show":
-        return RunningReportRule(query, limits) if query.every is None else ReportRule(query, limits)
+        return RunningReportRule(query, limits, context) if query.every is None else ReportRule(query, limits, context)
     rules: dict[str, type[Rule]] = {
         "silent": SilenceRule,
         "top": TopRule,
@@ -337,4 +350,4 @@ def _rule_of(query: Query, limits: FoldLimits) -> Rule:
         "every": PeriodRule,
         "only": OnlyRule,
     }
-    return rules[query.rule](query, limits)  # type: ignore[call-arg]
+    return rules[query.rule](query, limits, context)  # type: ignore[call-arg]

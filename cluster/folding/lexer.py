@@ -2,7 +2,7 @@
 
 Names, strings and comparison signs are those of filters. Besides there are the signs of arithmetic, and numbers with a
 unit of time attached: `10m`, `1h30m`. A token is (kind, value, position); the kinds are `name`, `quoted` (a name in
-backticks), `literal`, `time` (a number with a unit, as microseconds), `end`, `error`, and each sign itself.
+backticks), `context`, `literal`, `time` (a number with a unit, as microseconds), `end`, `error`, and each sign itself.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import re
 
 from cluster.duration import UNITS
 from cluster.errors import FilterError
+from cluster.language.context import CONTEXT_NAME
 from cluster.language.lexer import tokens_of
 from cluster.language.limits import FilterLimits
 from cluster.language.tree import Scalar
@@ -32,7 +33,7 @@ _TOKEN = re.compile(
     | ({_NUMBER}(?:[eE][+-]?[0-9]+)?)(?![A-Za-z0-9_.])                                       # 2 number
     | (<>|[<>=!]=|[<>=(),+*/-])                                                              # 3 sign
     | ("[^"\\]*+(?:\\.[^"\\]*+)*+" | '[^']*+(?:''[^']*+)*+' | `[^`]*+(?:``[^`]*+)*+`)        # 4 quoted
-    | ([A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)*)                                  # 5 word
+    | (\${CONTEXT_NAME.pattern} | [A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)*)       # 5 word
     | (.)                                                                                    # 6 anything else
     )""",
     re.VERBOSE | re.DOTALL,

@@ -14,6 +14,7 @@ from cluster.folding.compiled import RowMemory
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told
 from cluster.folding.windows import Kept
+from cluster.language.context import Context
 
 
 class OnlyRow(FoldRow, array_like=True, tag=16):
@@ -26,9 +27,9 @@ class OnlyRow(FoldRow, array_like=True, tag=16):
 class OnlyRule(Rule):
     """Tells "reading"."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.only is not None
-        self._memory = RowMemory(query.only, most=limits.parts)
+        self._memory = RowMemory(query.only, most=limits.parts, context=context)
         self._only = self._memory.compile(query.only)
         self._told_names = self._memory.told_names
 

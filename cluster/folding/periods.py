@@ -15,6 +15,7 @@ from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
 from cluster.folding.windows import NEVER, Kept
+from cluster.language.context import Context
 
 
 class PeriodRow(FoldRow, array_like=True, tag=15):
@@ -36,11 +37,11 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
 class PeriodRule(Rule):
     """Tells "reading" and "urgent"."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.every is not None
         self._every_us, self._most = query.every, limits.parts
         self._latest = query.latest
-        self._memory = RowMemory(query.urgent, most=limits.parts)
+        self._memory = RowMemory(query.urgent, most=limits.parts, context=context)
         self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
 
     def new(self, at_us: int) -> PeriodRow:

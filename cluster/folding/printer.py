@@ -23,6 +23,7 @@ from cluster.folding.expression import (
     Tested,
 )
 from cluster.folding.lexer import time_text
+from cluster.language.context import ContextName
 from cluster.language.printer import literal_text, name_text
 from cluster.language.printer import text_of as filter_text_of
 from cluster.language.tree import Not
@@ -40,6 +41,8 @@ def _text(node: Node) -> tuple[str, int]:
     """Return the text, and how tightly it binds."""
     if isinstance(node, Constant):
         return literal_text(node.value), _FACTOR
+    if isinstance(node, ContextName):
+        return literal_text(node), _FACTOR
     if isinstance(node, PresentValue):
         return name_text(node.name), _FACTOR
     if isinstance(node, Arithmetic):

@@ -7,6 +7,7 @@ from typing import Any
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text
 from cluster.folding.windows import NEVER
+from cluster.language.context import Context
 
 
 class QuotaRow(FoldRow, array_like=True, tag=14):
@@ -18,7 +19,7 @@ class QuotaRow(FoldRow, array_like=True, tag=14):
 class QuotaRule(Rule):
     """Tells "reading"."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.at_most is not None
         assert query.within is not None
         self._at_most, self._within_us = query.at_most, query.within

@@ -16,6 +16,7 @@ from cluster.folding.expression import Aggregate
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text
 from cluster.folding.windows import NEVER, Kept, Tally
+from cluster.language.context import Context
 
 
 class ReportRow(FoldRow, array_like=True, tag=17):
@@ -30,13 +31,13 @@ class ReportRule(Rule):
 
     by_clock = True
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
         assert query.every is not None
         self._every_us = query.every
         self._panes = (query.within or query.every) // query.every
         self._most = limits.parts
-        memory = RowMemory(most=limits.parts)
+        memory = RowMemory(most=limits.parts, context=context)
         self._shown = [
             (
                 one.name,
@@ -109,10 +110,10 @@ class RunningReportRow(FoldRow, array_like=True, tag=18):
 class RunningReportRule(Rule):
     """Tells "report" at each reading, with that in it."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
         nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
-        self._memory = RowMemory(*nodes, most=limits.parts)
+        self._memory = RowMemory(*nodes, most=limits.parts, context=context)
         self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
 
     def new(self, at_us: int) -> RunningReportRow:

@@ -8,6 +8,7 @@ from cluster.folding.condition import ConditionRow, ConditionRule
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
 from cluster.folding.windows import NEVER
+from cluster.language.context import Context
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
@@ -22,7 +23,7 @@ class SilenceRow(FoldRow, array_like=True, tag=11):
 class SilenceRule(Rule):
     """Tells "silent" and "back"."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.silent is not None
         self._silent_us = query.silent
 
@@ -77,9 +78,9 @@ class WatchedRow(FoldRow, array_like=True, tag=12, kw_only=True):
 class WatchedConditionRule(Rule):
     """`when` and `silent` together: a condition, and whether anything comes at all. Neither changes the other."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
-        self.condition = ConditionRule(query, limits)
-        self.silence = SilenceRule(query, limits)
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+        self.condition = ConditionRule(query, limits, context)
+        self.silence = SilenceRule(query, limits, context)
 
     def new(self, at_us: int) -> WatchedRow:
         """Return the row of a new key."""

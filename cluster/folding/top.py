@@ -21,6 +21,7 @@ from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, overflow, size_of
 from cluster.folding.windows import NEVER
+from cluster.language.context import Context
 
 
 class Candidate(msgspec.Struct, array_like=True):
@@ -52,14 +53,14 @@ class TopRow(FoldRow, array_like=True, tag=13):
 class TopRule(Rule):
     """Tells "reading", with its rank."""
 
-    def __init__(self, query: Query, limits: FoldLimits) -> None:
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.top is not None
         assert query.by is not None
         assert query.within is not None
         self._top, self._within_us, self._most = query.top, query.within, limits.parts
         self._distinct = query.distinct
         self._sign = -1 if query.descending else 1
-        self._memory = RowMemory(most=limits.parts)
+        self._memory = RowMemory(most=limits.parts, context=context)
         self._by = self._memory.compile(query.by)
 
     def new(self, at_us: int) -> TopRow:

@@ -25,6 +25,9 @@
     encoding        normal form <-> bytes
     denormalise     normal form -> a tree, for people
 
+    context         `$names`: values that come from the client's context
+    slack           how much wider such a filter is filed at the matchers
+
     queue_policy    what a subscription wants when its client is slow
 
 `README.md` in this folder tells what filters mean, with examples that the tests execute.

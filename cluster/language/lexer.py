@@ -1,8 +1,9 @@
 """Text of a filter -> tokens.
 
 A token is (kind, value, position). The kind of a keyword or symbol is itself in lower case (`and`, `<=`); the others
-are `name` (bare), `quoted` (a name in backticks), `literal`, `end` and `error`. An error is a token too, so that the
-parser reports whatever is wrong first in reading order; a `limit` token behind it holds the limit passed, or 0.
+are `name` (bare), `quoted` (a name in backticks), `context` (`$name`), `literal`, `end` and `error`. An error is a
+token too, so that the parser reports whatever is wrong first in reading order; a `limit` token behind it holds the
+limit passed, or 0.
 
 Double-quoted strings take JSON's escapes, single-quoted ones are raw with `''` for a quote, and in backticks two
 backticks stand for one. Identifiers are ASCII letters, digits and `_`, with dots between them; other names stand in
@@ -14,6 +15,7 @@ from __future__ import annotations
 import re
 
 from cluster.errors import FilterError
+from cluster.language.context import CONTEXT_NAME
 from cluster.language.limits import FilterLimits
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
@@ -37,7 +39,8 @@ _TOKEN = re.compile(
     | "([^"\\]*+(?:\\.[^"\\]*+)*+)"                                                 # 4 string with escapes
     | '([^']*+(?:''[^']*+)*+)'                                                      # 5 raw string
     | `([^`]*+(?:``[^`]*+)*+)`                                                      # 6 quoted name
-    | (.)                                                                           # 7 anything else
+    | (\${CONTEXT_NAME.pattern})                                                    # 7 name in the context
+    | (.)                                                                           # 8 anything else
     )""",
     re.VERBOSE | re.DOTALL,
 )
@@ -55,6 +58,7 @@ _HINTS = {
     "|": "write or",
     "!": "write not, or != for unequal",
     "~": "write not",
+    "$": "a name follows it at once, as in $limit",
     "{": "the JSON spelling is given as an object, not as text",
 }
 _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
@@ -92,6 +96,8 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
                 add(("literal", value.replace("''", "'"), position))
             elif group == 6:
                 add(("quoted", _checked_name(value.replace("``", "`"), limits), position))
+            elif group == 7:
+                add(("context", value[1:], position))
             else:
                 raise FilterError(_complaint(text, position))
         except FilterError as error:

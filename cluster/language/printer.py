@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 
 from cluster.language import normal
+from cluster.language.context import ContextName
 from cluster.language.lexer import KEYWORDS, PLAIN_NAME
 from cluster.language.tree import (
     And,
@@ -59,7 +60,7 @@ def name_text(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
-def literal_text(value: Scalar) -> str:
+def literal_text(value: Scalar | ContextName) -> str:
     """Return a value as it stands in text."""
     if isinstance(value, bool):
         return "true" if value else "false"

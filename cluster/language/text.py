@@ -13,7 +13,7 @@
                 | "within" "(" name "," name "," number "," number "," number "," number ")"
                 | "near" "(" name "," name "," number "," number "," number ")"
 
-The text `*` is the filter `true`, every publication.
+The text `*` is the filter `true`, every publication. In a template (`context.py`) `$name` may stand for any literal.
 
 `is not true` follows parentheses only: in `a > 1 and b > 2 is not true` readers disagree about what it covers. The
 parser counts nested `not` and parentheses and stops at the limit, so Python's own recursion limit is never met.
@@ -25,6 +25,7 @@ import re
 
 from cluster.errors import FilterError
 from cluster.language import tree
+from cluster.language.context import ContextName, predicate_of
 from cluster.language.lexer import Token, tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.tree import Scalar, Tree
@@ -50,8 +51,15 @@ def tree_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
     return _Parser(text, limits).whole()
 
 
+def template_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
+    """Return the template of a filter that may have `$names`. Raises FilterError, as `tree_of_text`."""
+    if text.strip() == "*":
+        return tree.EVERYTHING
+    return _Parser(text, limits, takes_names=True).whole()
+
+
 def filter_and_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[Tree, int | None]:
-    """Return the tree of the filter that the text begins with, and the position behind `then`; None without it.
+    """Return the template of the filter that the text begins with, and the position behind `then`; None without it.
 
     Raises: FilterError, as `tree_of_text`.
     """
@@ -60,13 +68,14 @@ def filter_and_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[T
         return tree.EVERYTHING, everything.end() + len(THEN)
     if text.strip() == "*":
         return tree.EVERYTHING, None
-    return _Parser(text, limits).beginning()
+    return _Parser(text, limits, takes_names=True).beginning()
 
 
 class _Parser:
-    __slots__ = ("_at", "_limits", "_predicates", "_tokens")
+    __slots__ = ("_at", "_limits", "_predicates", "_takes_names", "_tokens")
 
-    def __init__(self, text: str, limits: FilterLimits) -> None:
+    def __init__(self, text: str, limits: FilterLimits, *, takes_names: bool = False) -> None:
+        self._takes_names = takes_names
         self._tokens = tokens_of(text, limits)
         self._at = 0  # index of the token that comes next
         self._limits = limits
@@ -139,7 +148,7 @@ class _Parser:
         if kind in ("within", "near"):
             self._count(position)
             return self._place(kind)
-        if kind == "literal":
+        if kind in ("literal", "context"):
             if value is True and (self._tokens[self._at + 1][0] in _BEHIND_TRUE or self._is_then(self._at + 1)):
                 self._at += 1
                 return tree.EVERYTHING
@@ -168,7 +177,7 @@ class _Parser:
         if kind in tree.COMPARISONS:
             value, position = self._literal()
             try:
-                return tree.comparison(attribute, kind, value)
+                return predicate_of(tree.Comparison, attribute, kind, value)
             except FilterError as error:
                 raise self._placed(error, position) from error
         if kind == "is":
@@ -183,12 +192,12 @@ class _Parser:
                 low, position = self._literal()
                 self._expect("and")
                 high, _ = self._literal()
-                return self._negate(negated, tree.between(attribute, low, high))
+                return self._negate(negated, predicate_of(tree.Range, attribute, low, high))
             if kind == "in":
-                return self._negate(negated, tree.member_of(attribute, self._list()))
+                return self._negate(negated, predicate_of(tree.Membership, attribute, tuple(self._list())))
             if kind in ("starts_with", "ends_with", "contains", "like"):
                 text, position = self._literal()
-                return self._negate(negated, tree.string_match(attribute, kind, text))
+                return self._negate(negated, predicate_of(tree.StringMatch, attribute, kind, text))
         except FilterError as error:
             raise self._placed(error, position) from error
         self._at -= 1
@@ -226,7 +235,7 @@ class _Parser:
         latitude = self._name()
         self._expect(",")
         longitude = self._name()
-        numbers: list[Scalar] = []
+        numbers: list[Scalar | ContextName] = []
         positions: list[int] = []
         for _ in range(4 if kind == "within" else 3):
             self._expect(",")
@@ -238,12 +247,12 @@ class _Parser:
         self._expect(")")
         try:
             if kind == "within":
-                return tree.within(latitude, longitude, *numbers)
-            return tree.near(latitude, longitude, *numbers)
+                return predicate_of(tree.WithinBox, latitude, longitude, *numbers)
+            return predicate_of(tree.NearPoint, latitude, longitude, *numbers)
         except FilterError as error:
             raise self._placed(error, position) from error
 
-    def _list(self) -> list[Scalar]:
+    def _list(self) -> list[Scalar | ContextName]:
         self._expect("(")
         if self._tokens[self._at][0] == ")":
             raise self._error("the list of in must not be empty")
@@ -257,11 +266,16 @@ class _Parser:
         self._expect(")")
         return values
 
-    def _literal(self) -> tuple[Scalar, int]:
+    def _literal(self) -> tuple[Scalar | ContextName, int]:
         kind, value, position = self._tokens[self._at]
         if kind == "literal":
             self._at += 1
             return value, position
+        if kind == "context":
+            if not self._takes_names:
+                raise self._error(f"${value:.40} has no value here: only a client's own subscriptions have a context")
+            self._at += 1
+            return ContextName(str(value)), position
         if kind in ("name", "quoted"):
             if kind == "name" and str(value).lower() in _NOT_NUMBERS:
                 raise self._error("NaN and infinities are refused")
@@ -323,6 +337,8 @@ def _shown(token: Token) -> str:
     kind, value, _ = token
     if kind == "end":
         return "the end"
+    if kind == "context":
+        return f"${value:.40}"
     if kind in ("literal", "name", "quoted"):
         text = str(value).lower() if isinstance(value, bool) else repr(value)
         return text if len(text) <= 40 else text[:37] + "..."

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cluster.client import BlockingClient, Client
+from cluster.client.signatures import SubscribeMethod
 from cluster.errors import FilterError
 from cluster.folding import keywords
 from cluster.folding.keywords import query_of
@@ -75,7 +75,7 @@ def test_text_and_back(text: str, canonical: str) -> None:
         ("when a > 1 per x per y", 17, "given twice"),
         ("when a > 1 per x within 1h", 17, "'when' takes no 'within'"),
         ("when a > 1 per x please", 17, "expected an option"),
-        ("when a > $limit per x", 9, "unexpected '$'"),
+        ("when a > $ limit per x", 9, "unexpected '$'"),
         ("when a > true per x", 9, "have no order"),
         ("when a + 'x' > 1 per x", 9, "sums and products are of numbers"),
         ("when number(a) > 1 per x", 5, "how many there are is how_many"),
@@ -167,9 +167,8 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     needed = {word for word, kind in known.__annotations__.items() if "Required[" in str(kind)}
     assert needed == {rule, *NEEDED.get(rule, ())}
     assert set(known.__annotations__) == {rule, *OPTIONS[rule], "ordered", "at", "late"}
-    for client in (Client, BlockingClient):
-        offered = [str(one.__annotations__.get("rule")) for one in typing.get_overloads(client.subscribe)]
-        assert offered.count(f"Unpack[{name}]") == 1
+    offered = [str(one.__annotations__.get("rule")) for one in typing.get_overloads(SubscribeMethod.__call__)]
+    assert offered.count(f"Unpack[keywords.{name}]") == 1
 
 
 @pytest.mark.parametrize(
