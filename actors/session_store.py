@@ -1,6 +1,7 @@
 """What a connection point has on disk: `sessions-SLOT.db` in the data directory, and its dead letters.
 
-The file has its durable sessions and its valid publications; it is made when there is the first of either.
+The file has its durable sessions, with the state of their rules, and its valid publications; it is made when there is
+the first of either.
 
 An SQLite file of mode 0600 with a write-ahead log, synced at each commit: what `write` has returned from survives the
 end of the process and of the machine; a portion is there as a whole or not at all. Whichever incarnation plays the slot
@@ -34,11 +35,14 @@ from cluster.connection_point.journal import (
     EndSession,
     ForgetMarks,
     Recovered,
+    RemoveFold,
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
     SaveDeliveries,
     SavedSession,
+    SaveFold,
+    SaveListening,
     SaveMark,
     SaveSession,
     SaveSubscription,
@@ -67,6 +71,10 @@ CREATE TABLE IF NOT EXISTS subscriptions (
 CREATE TABLE IF NOT EXISTS segments (
     session INTEGER NOT NULL, last INTEGER NOT NULL, first INTEGER NOT NULL, entries BLOB NOT NULL);
 CREATE UNIQUE INDEX IF NOT EXISTS segments_last ON segments (session, last);
+CREATE TABLE IF NOT EXISTS fold_records (
+    session INTEGER NOT NULL, number INTEGER NOT NULL, key BLOB NOT NULL, part INTEGER NOT NULL, record BLOB NOT NULL);
+CREATE UNIQUE INDEX IF NOT EXISTS fold_records_key ON fold_records (session, number, key, part);
+CREATE TABLE IF NOT EXISTS listening (id INTEGER PRIMARY KEY CHECK (id = 0), until_us INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS took (
     publisher TEXT NOT NULL, instance BLOB NOT NULL, sequence INTEGER NOT NULL, used INTEGER NOT NULL,
     PRIMARY KEY (publisher, instance)) WITHOUT ROWID;
@@ -133,6 +141,11 @@ class SessionStore:
             (self._used,) = self._database.execute("SELECT ifnull(max(used), 0) FROM took").fetchone()
             (self._withdrawn,) = self._database.execute("SELECT ifnull(max(used), 0) FROM withdrawals").fetchone()
             self._database.execute("DELETE FROM took WHERE used <= ?", (self._used - TOOK_KEPT,))
+            # Left by a crash while a subscription was being closed, or by a release that does not know the table.
+            self._database.execute(
+                "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
+                "WHERE held.session = fold_records.session AND held.number = fold_records.number)"
+            )
         except sqlite3.Error as error:
             self._database.close()
             raise StoreError(f"{path}: {error}") from error
@@ -142,7 +155,7 @@ class SessionStore:
         database = self._database
         try:
             sessions = {
-                session: SavedSession(session, state, deliveries or b"", [], [], [])
+                session: SavedSession(session, state, deliveries or b"", [], [], [], {})
                 for session, state, deliveries in database.execute("SELECT * FROM sessions ORDER BY session")
             }
             for session, publisher, blob, sequence in database.execute("SELECT * FROM marks"):
@@ -154,6 +167,10 @@ class SessionStore:
             rows = database.execute("SELECT session, first, last, entries FROM segments ORDER BY session, last")
             for session, first, last, entries in rows:
                 sessions[session].segments.append((first, last, entries))
+            rows = database.execute("SELECT * FROM fold_records ORDER BY session, number, key, part")
+            for session, number, key, part, record in rows:
+                sessions[session].folds.setdefault(number, []).append((key, part, record))
+            (listening_us,) = database.execute("SELECT ifnull(max(until_us), 0) FROM listening").fetchone()
             took = [
                 Took(publisher, _instance(blob), sequence)
                 for publisher, blob, sequence in database.execute(
@@ -176,7 +193,7 @@ class SessionStore:
             ]
         except (sqlite3.Error, KeyError, TypeError) as error:
             raise StoreError(f"{self._path}: {error!r}") from error
-        return Recovered(list(sessions.values()), took, valid, withdrawals)
+        return Recovered(list(sessions.values()), took, valid, withdrawals, listening_us)
 
     def write(self, writes: Iterable[Write]) -> None:
         """Have all of it on disk on return, in one transaction. Raises StoreError; then nothing of it is there."""
@@ -211,6 +228,20 @@ class SessionStore:
                 self._used += 1
                 row = (publisher, _blob(instance), sequence, self._used)
                 execute("INSERT OR REPLACE INTO took VALUES (?, ?, ?, ?)", row)
+            case SaveFold(session, number, removed, records):
+                self._database.executemany(
+                    "DELETE FROM fold_records WHERE session = ? AND number = ? AND key = ?",
+                    [(session, number, key) for key in removed],
+                )
+                self._database.executemany(
+                    "INSERT INTO fold_records VALUES (?, ?, ?, ?, ?) "
+                    "ON CONFLICT DO UPDATE SET record = excluded.record",
+                    [(session, number, *record) for record in records],
+                )
+            case RemoveFold(session, number):
+                execute("DELETE FROM fold_records WHERE session = ? AND number = ?", (session, number))
+            case SaveListening(until_us):
+                execute("INSERT OR REPLACE INTO listening VALUES (0, ?)", (until_us,))
             case SaveValid(publisher, instance):
                 execute(
                     "INSERT OR REPLACE INTO valid VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -245,7 +276,7 @@ class SessionStore:
             case RemoveSubscription(session, number):
                 execute("DELETE FROM subscriptions WHERE session = ? AND number = ?", (session, number))
             case EndSession(session):
-                for table in ("sessions", "marks", "subscriptions", "segments"):
+                for table in ("sessions", "marks", "subscriptions", "segments", "fold_records"):
                     execute(f"DELETE FROM {table} WHERE session = ?", (session,))
             case DeadLetter():
                 pass  # written already

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
+from itertools import repeat
 
 import msgspec
 
@@ -425,20 +426,27 @@ class Delivery:
         count = len(of_run)
         if positions is None or len(frame.positions) != 8 * count or len(frame.redelivered) != count:
             raise CodecError("the positions of the notifications do not fit the session")
+        if frame.facts and len(frame.facts) != count:
+            raise CodecError("a notification without the facts that the others have")
         touched: set[Inbox] = set()
         at = first = 0
-        for run, sequence, length, match, position, again in zip(
+        for run, sequence, length, match, position, again, facts in zip(
             of_run,
             sequences,
             lengths,
             matches,
             struct.unpack(f"<{count}Q", frame.positions),
             frame.redelivered,
+            frame.facts or repeat(None, count),
             strict=True,
         ):
             end, last = at + length, first + 4 * match
             if not positions.arrived(position):
                 self.taken += 1
+            elif facts is not None and facts.what == "ended":
+                touched |= self._end_rule(frame.numbers[first:last], frame.payload[at:end])
+                self.taken += 1
+                positions.pass_over(position)
             else:
                 ids, inboxes, _ = self._look_up(frame.numbers[first:last])
                 if self.wide is not None:
@@ -454,7 +462,8 @@ class Delivery:
                     position,
                     bool(again & REDELIVERED),
                     positions,
-                    bool(again & GIVEN),
+                    bool(again & GIVEN) if facts is None else facts.initial,
+                    facts,
                 )
                 for inbox in inboxes:
                     (inbox.queue if inbox.returned is None else inbox.returned).append(notification)
@@ -505,14 +514,23 @@ class Delivery:
         touched: set[Inbox] = set()
         for one, facts in zip(ones, frame.facts, strict=True):
             if facts.what == "ended":
-                inbox = self._inboxes.get(decode_numbers(one.numbers)[0])
-                if inbox is not None:
-                    inbox.failure = decode(_ended, one.payload).error()
-                    touched.add(inbox)
+                touched |= self._end_rule(one.numbers, one.payload)
                 self.taken += counted
                 continue
             touched |= self.deliver(one.run, one.sequence, one.payload, one.numbers, counted=counted, facts=facts)
         return touched
+
+    def _end_rule(self, numbers: bytes, payload: bytes) -> set[Inbox]:
+        """Note why the broker has ended a subscription; return the inbox whose stream has to end."""
+        number, error = decode_numbers(numbers)[0], decode(_ended, payload).error()
+        inbox = self._inboxes.get(number)
+        if inbox is None:
+            return set()
+        if inbox is self.durable.left_behind:
+            self.durable.failures[number] = error
+            return set()
+        inbox.failure = error
+        return {inbox}
 
     def former_came(self) -> None:
         """Note that nothing more comes from the former session of a client that has moved."""

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
 from cluster.client.inbox import Inbox
+from cluster.errors import KittiwakeError
 
 if TYPE_CHECKING:
     from cluster.client.delivery import Delivery
@@ -27,6 +28,8 @@ class DurableInboxes:
         self._delivery = delivery
         self.left_behind: Inbox | None = None
         """Gets what matches the subscriptions of an earlier program; None before there were any."""
+        self.failures: dict[int, KittiwakeError] = {}
+        """By number, why the broker has ended such a subscription."""
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
         """(inbox, numbers): subscriptions taken up while `left_behind` was giving their notifications back."""
 
@@ -83,6 +86,7 @@ class DurableInboxes:
         assert former is not None, "nothing was left behind"
         for number in numbers:
             former.numbers.discard(number)
+            inbox.failure = self.failures.pop(number, inbox.failure)
             self._delivery.open(number, inbox)
         if former.returned is not None:
             # All of it comes again, and what is on its way already is not to come before it.

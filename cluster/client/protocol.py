@@ -152,6 +152,7 @@ class ClientProtocol:
             hello = msgspec.structs.replace(
                 hello,
                 durable=True,
+                durable_folds=True,
                 expires_s=self.durable.expires_s,
                 max_deliver=self.durable.max_deliver,
                 session=self._session or 0,
@@ -326,6 +327,8 @@ class ClientProtocol:
             self.delivery.session_began(Positions(manual=self.durable.manual, changed=changed))
             self._session = welcome.session
             self.sessions += 1
+        else:
+            self.requests.resumed()
         for number, filter, policy in self._listed:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)

@@ -228,6 +228,11 @@ class Requests:
             for request in repeat:
                 self._send(request)
 
+    def resumed(self) -> None:
+        """Take note that the durable session is the same as before, so that no rule has lost its state."""
+        for request in self._pending.values():
+            request.repeated = False
+
     def _restore(self, most: int) -> None:
         """Ask for subscriptions to be restored, until so many requests are unanswered or none is left."""
         while self._to_restore and len(self._restoring) < most:

@@ -222,6 +222,8 @@ class SubscribingClient(ClientBase):
                     raise _at_place(request.error, numbers.index(request.number))
             if self._closes_held:
                 self._look_at_held()
+            if taken_up and stream._inbox.failure is not None:
+                self._arrived([stream._inbox])
         except BaseException:
             stream._numbers = tuple(numbers)
             stream._let_go()

@@ -49,6 +49,9 @@
     session_totals         sums over all sessions, for the gauges
     client_names           the clients' ids, for the matched output
     folds                  what subscriptions with a rule remember (`cluster/folding/`), at work
+    folded_subscription    the data of one such subscription
+    fold_store             its state on disk, in a durable session
+    fold_resumption        how it goes on after a crash or a move
     filter_judge           whether a subscription can match what is published
     why                    what is known of one notification, for an operator who asks
     client_list            which clients there are and how they keep up, for an operator who asks

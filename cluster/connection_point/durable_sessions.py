@@ -16,6 +16,7 @@ from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
@@ -49,7 +50,9 @@ class DurableSessions:
         changes: Changes,
         client_departure: ClientDeparture,
         validity: Validity,
+        folds: Folds,
     ) -> None:
+        self._folds = folds
         self._shared = shared
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
@@ -122,6 +125,7 @@ class DurableSessions:
         session.publications.key = client_key(self._shared.slot, number)
         self._publication_intake.begin(number, session)
         durable.attach(window, hello.instance, expires_s=hello.expires_s, max_deliver=hello.max_deliver)
+        self._folds.tell_failures(session)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
         return session
@@ -159,6 +163,7 @@ class DurableSessions:
         self._shared.touched.pop(durable.number, None)
         for initial in durable.serving.values():
             self._validity.forget(durable.number, initial)
+        self._folds.forget(session)
         self._resident_sessions.end(durable)
         self._changes.close_all(session)
 

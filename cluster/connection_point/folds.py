@@ -9,9 +9,10 @@ The clock of all folds is `folding.grace_ms` behind the time of day, so that wha
 still while matches can't come: during a recovery, and as long after it. For a client whose queue is full nothing
 becomes due: what it is told comes late, with its true time, and does not pile up.
 
-The folds are in memory and end with the session. A client that opens a subscription again says so, and is told
-"restarted" first. So it is when the permission of its user changes, as a fold holds readings that the user may not
-receive any more. Plain subscriptions pay one look at an empty dict for each share of a frame.
+The folds of a durable session are on disk as well (`fold_store.py`), and go on after a crash or a move
+(`fold_resumption.py`). Those of other sessions end with the connection: a client that opens a subscription again says
+so, and is told "restarted" first. So it is when the permission of its user changes, as a fold holds readings that the
+user may not receive any more. Plain subscriptions pay one look at an empty dict for each share of a frame.
 """
 
 from __future__ import annotations
@@ -24,12 +25,15 @@ import msgspec
 import numpy as np
 
 from cluster.config import Config
+from cluster.connection_point.fold_store import FoldStore
+from cluster.connection_point.folded_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.journal import Journal
 from cluster.connection_point.queue.chunk import Chunk, joined
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError, RefusedError
 from cluster.folding.fold import Fold
-from cluster.folding.keys import Key, key_values
+from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Told
 from cluster.folding.subscription import read_subscription
@@ -54,59 +58,27 @@ NO_ATTRIBUTES = msgspec.msgpack.encode({})
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-Taken = deque[tuple[int, int, str, int, int, Key | None]]
-"""What folds have taken: client, subscription, publisher, sequence, when it was taken in, and the key of its row."""
-
-
-class FoldedSubscription:
-    """A subscription with a rule.
-
-    fold:   None when it has ended, as a limit was reached.
-    due_us: the earliest time for which `Folds` has it in its heap.
-    permission: under which everything came that the fold holds.
-    waiting: what came live while the fold is still given what is valid; None when it is not.
-    """
-
-    __slots__ = ("_taken", "due_us", "fold", "number", "permission", "query", "session", "waiting")
-
-    def __init__(self, session: Session, number: int, query: Query, fold: Fold, taken: Taken) -> None:
-        self.session = session
-        self.number = number
-        self.query = query
-        self.permission = session.permission
-        self.fold: Fold | None = fold
-        self.due_us: int | None = None
-        self.waiting: list[tuple[Arrival, dict[str, Any]]] | None = None
-        self._taken = taken
-
-    def note(self, arrival: Arrival, key: Key | None) -> None:
-        """Remember that the fold has taken a reading, for `explain`. key: its row."""
-        self._taken.append((self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, key))
-
-    def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, str] | None:
-        """Return when a reading that the fold has taken was published, and how its row stands; None if that is not
-        remembered."""
-        for client, number, name, its_sequence, time_us, key in reversed(self._taken):
-            if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):
-                return time_us, "it has ended" if self.fold is None else self.fold.describe(key, now_us)
-        return None
-
-
 class Folds:
     """The folds of all clients of one connection point.
 
+    away_since_us: when an earlier incarnation last listened, until this one does; else 0.
+    _budgets:  by session, the room for rows and the room for backlogs.
     _clock_us: up to where everything is dealt with. _stands_until_us: it goes on at this time of day.
     _due:      (when, a number that rises, what), the earliest first.
     """
 
-    def __init__(self, shared: Shared, config: Config) -> None:
+    def __init__(self, shared: Shared, config: Config, journal: Journal) -> None:
+        self._journal = journal
+        self.store = FoldStore(journal)
+        self.away_since_us = 0
         self._shared = shared
         settings = config.folding
         self._grace_us = 1000 * (settings.grace_ms or max(2000, config.timing.role_lost_ms + 500))
         self._limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
         self._budget = FoldBudget(settings.client_keys * 1000, settings.bytes)
-        self._budgets: dict[int, FoldBudget] = {}
+        self._backlog_budget = FoldBudget(1, settings.bytes)
+        self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
         self._clock_us = 0
         self._stands_until_us = 0
         self._due: list[tuple[int, int, FoldedSubscription]] = []
@@ -123,38 +95,79 @@ class Folds:
             return filter, None
         if not session.knows_folds:
             raise FilterError("this client is too old for what stands behind 'then'")
-        if session.durable is not None:
-            raise FilterError("a durable session takes filters alone, without 'then'")
-        budget = self._budgets.get(session.key, self._budget)
+        budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
         if frame.number not in session.folds and not budget.has_room:
             raise FilterError("what rules remember takes all the room there is for it", limit=self._client_bytes)
         return filter, rule
 
-    def open(self, session: Session, number: int, query: Query | None, *, again: bool, valid: bool) -> None:
+    def open(
+        self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
+    ) -> None:
         """Begin to fold a subscription, or go on: its state stays while its rule is the same.
 
+        filter: what stands before the rule.
         again: it was open on an earlier connection, so the client is told that its state begins anew.
         valid: it is given what is valid first: `take_valid`.
         """
         former = session.folds.get(number)
         if former is not None and former.fold is not None and former.query == query:
+            former.filter = filter
             return
         self.close(session, number)
         if query is not None:
-            self._begin(session, number, query, again=again or former is not None)
-            session.folds[number].waiting = [] if valid else None
+            self.begin(session, number, filter, query).awaits_valid = valid
+            if again or former is not None:
+                self._tell_restarted(session.folds[number])
 
-    def _begin(self, session: Session, number: int, query: Query, *, again: bool) -> None:
-        budget = self._budgets.get(session.key)
-        if budget is None:
-            budget = self._budgets[session.key] = FoldBudget(self._client_keys, self._client_bytes, self._budget)
-        fold = Fold(query, self._shared.time_us, self._limits, budget)
-        folded = session.folds[number] = FoldedSubscription(session, number, query, fold, self._taken)
+    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription:
+        """Give a subscription an empty fold; none without a query."""
+        if session.connection is not None:
+            if self.away_since_us:
+                self._end_pause()  # which is none of this fold's
+            self.store.listens(self._shared.time_us)
+        if session.key not in self._budgets:
+            self._budgets[session.key] = (
+                FoldBudget(self._client_keys, self._client_bytes, self._budget),
+                FoldBudget(1, self._client_bytes, self._backlog_budget),
+            )
+        if session.folded_under is None:
+            self._fold_under(session)
+        for_rows, for_backlog = self._budgets[session.key]
+        fold = None if query is None else Fold(query, self._shared.time_us, self._limits, for_rows)
+        folded = FoldedSubscription(session, number, filter, query, fold, Backlog(for_backlog), self._taken)
+        session.folds[number] = folded
         self._count += 1
-        if again:
-            fold.told = 1
-            self._push(session, number, [Told("restarted", self._shared.time_us, number=1)])
-        self._schedule(folded)
+        self.store.count += session.durable is not None
+        self.store.changed(folded)
+        self.schedule(folded)
+        return folded
+
+    def restart(self, former: FoldedSubscription) -> FoldedSubscription:
+        """Forget what a subscription remembers, tell the client so, and return what holds from here on."""
+        session = former.session
+        waiting = former.backlog.take()
+        self.close(session, former.number)
+        folded = self.begin(session, former.number, former.filter, former.query)
+        folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
+        folded.taken_before = former.taken_before
+        if folded.awaits_state:
+            folded.backlog.dropped["", 0] = 1  # a reading that no state has taken: it is told when the state comes
+        else:
+            self._tell_restarted(folded)
+        self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
+        return folded
+
+    def _tell_restarted(self, folded: FoldedSubscription) -> None:
+        assert folded.fold is not None, "it has just begun"
+        folded.fold.told = 1
+        self._shared.counters["fold_restarts"] += 1
+        self._push(folded.session, folded.number, [Told("restarted", self._shared.time_us, number=1)])
+
+    def tell_failures(self, session: Session) -> None:
+        """Tell a client that resumes a durable session which rules have ended; it may be another program."""
+        for number, folded in session.folds.items():
+            if folded.failure is not None:
+                self._push(session, number, [Told("ended", self._shared.time_us, values=folded.failure)])
 
     def tell_again(self, session: Session, frame: TellAgain) -> int:
         """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
@@ -163,12 +176,11 @@ class Folds:
             reason = f"subscription {frame.number} has no rule"
             self._shared.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
-        if not session.admits(session.outbox.end):
+        if not session.has_room:
             reason = "the client's queue is full: read what was told before"
             self._shared.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
-        folded = self._see_permission(folded)
-        assert folded.fold is not None, "it has just begun anew"
+        self.store.changed(folded)
         told = folded.fold.current()
         if told:
             self._push(session, frame.number, told, initial=True)
@@ -180,9 +192,9 @@ class Folds:
         folded = session.folds.pop(number, None)
         if folded is not None:
             self._count -= 1
-            if folded.fold is not None:
-                folded.fold.close()
-                folded.fold = None
+            self.store.count -= session.durable is not None
+            self.store.erase(folded)
+            folded.end()
 
     def forget(self, session: Session) -> None:
         """Forget everything of a session that has ended."""
@@ -190,15 +202,32 @@ class Folds:
             self.close(session, number)
         self._budgets.pop(session.key, None)
 
-    def _see_permission(self, folded: FoldedSubscription) -> FoldedSubscription:
-        """Begin anew if the user's permission has changed; return what holds from here on."""
-        session, former = folded.session, folded.permission
-        folded.permission = session.permission
-        if folded.fold is None or former.receives == session.permission.receives:
-            return folded
-        self.close(session, folded.number)
-        self._begin(session, folded.number, folded.query, again=True)
-        return session.folds[folded.number]
+    def see_permission(self, session: Session) -> None:
+        """Restart the session's rules if its user may receive something else than when they made their state."""
+        durable = session.durable
+        if durable is not None and (durable.frozen or durable.arriving is not None):
+            return  # its next home looks when it has the state
+        if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
+            return
+        self._fold_under(session)
+        for folded in list(session.folds.values()):
+            if folded.fold is not None:
+                self.restart(folded)
+
+    def _fold_under(self, session: Session) -> None:
+        """Note that the session's rules make their state under its present permission."""
+        if session.durable is None:
+            session.receives = session.permission.receives
+        else:
+            session.durable.receives = session.permission.receives
+            self._journal.changed(session.durable)
+
+    def context_changed(self, session: Session) -> None:
+        """Take note that a value has changed which the session's rules read besides their readings."""
+        for folded in session.folds.values():
+            if folded.recorder is not None:
+                folded.recorder.drop_steps()
+                self.store.changed(folded)
 
     # What comes ------------------------------------------------------------------------------------------------------
 
@@ -238,7 +267,8 @@ class Folds:
 
     def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
         """Fold what was valid when the subscription was opened, before everything that came since."""
-        folded = self._see_permission(session.folds[number])
+        folded = session.folds[number]
+        self.store.changed(folded)
         told: list[Told] = []
         for one in publications:
             arrival = Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload)
@@ -248,38 +278,52 @@ class Folds:
                 each.late = False  # it was in time, before there was a clock
             self._push(session, number, told, initial=True)
         if last:
-            told = self._go_on(folded)
-            if told:
-                self._push(session, number, told)
+            folded.awaits_valid = False
+            self.take_all(folded, folded.backlog.take())
 
-    def _go_on(self, folded: FoldedSubscription) -> list[Told]:
-        """Fold what has come live meanwhile."""
-        waiting, folded.waiting = folded.waiting or [], None
-        return [told for arrival, attributes in waiting for told in self._take(folded, arrival, attributes)]
+    def take_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> None:
+        """Fold readings that have waited, and tell the client what follows from them."""
+        told = self._fold_all(folded, arrivals)
+        if told:
+            self._push(folded.session, folded.number, told)
+
+    def _fold_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> list[Told]:
+        return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
 
     def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
-        if folded.permission is not folded.session.permission:
-            folded = self._see_permission(folded)
-        if folded.waiting is None:
+        """Fold a live reading, or keep it for later."""
+        before = folded.taken_before
+        if folded.fold is None or (before and arrival.sequence <= before.get((arrival.publisher, arrival.instance), 0)):
+            return []
+        self.store.changed(folded)
+        if not (folded.awaits_valid or folded.awaits_state):
             return self._take(folded, arrival, attributes)
-        folded.waiting.append((arrival, attributes))
-        # What is valid comes too slowly, as the client does not read: the order is given up, and nothing is lost.
-        return self._go_on(folded) if len(folded.waiting) >= self._limits.parts else []
+        backlog = folded.backlog
+        backlog.add(arrival)
+        if folded.awaits_state:
+            backlog.trim()  # the oldest ones are most likely in that state
+        elif len(backlog.readings) >= self._limits.parts or not backlog.has_room:
+            # What is valid comes too slowly, as the client does not read: the order is given up, and nothing is lost.
+            folded.awaits_valid = False
+            return self._fold_all(folded, backlog.take())
+        return []
 
     def _take(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
         fold = folded.fold
         if fold is None:
             return []
+        if self.away_since_us:
+            self._end_pause()
         self._shared.counters["folded"] += 1
         try:
             found = fold.take(arrival, attributes, self._shared.time_us + CLOCKS_US)
         except RefusedError as error:
-            fold.close()
-            folded.fold = None
-            values = {"code": error.code, "reason": error.reason, "limit": error.limit}
-            return [Told("ended", self._shared.time_us, number=fold.told + 1, values=values)]
+            folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
+            self.store.erase(folded)
+            self.store.changed(folded)
+            return [Told("ended", self._shared.time_us, number=fold.told + 1, values=folded.failure)]
         folded.note(arrival, fold.last_key)
-        self._schedule(folded)
+        self.schedule(folded)
         return found
 
     # Time ------------------------------------------------------------------------------------------------------------
@@ -287,8 +331,12 @@ class Folds:
     def tick(self) -> None:
         """Let the clock go on, and tell clients what has become due."""
         shared = self._shared
-        if shared.recovering:
+        if shared.recovering or shared.view is None:
             self._stands_until_us = shared.time_us + self._grace_us
+        elif self.away_since_us:
+            self._end_pause()
+        if not self.away_since_us:
+            self.store.listens(shared.time_us)
         if shared.time_us < self._stands_until_us:
             return
         self._clock_us = max(self._clock_us, shared.time_us - self._grace_us)
@@ -297,19 +345,32 @@ class Folds:
             due_us, _, folded = heappop(self._due)
             if folded.fold is None or folded.due_us != due_us:
                 continue
-            if folded.permission is not folded.session.permission and self._see_permission(folded) is not folded:
-                continue
             folded.due_us = None
             seen.append(folded)
-            if folded.waiting is None and folded.session.admits(folded.session.outbox.end):
+            if not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen) and folded.session.has_room:
+                self.store.changed(folded)
                 told = folded.fold.advance(self._clock_us)
                 if told:
                     self._push(folded.session, folded.number, told)
         for folded in seen:
-            self._schedule(folded)
+            self.schedule(folded)
 
-    def _schedule(self, folded: FoldedSubscription) -> None:
-        assert folded.fold is not None, "it has ended"
+    def _end_pause(self) -> None:
+        """Take note that readings can come again, for the first time since an earlier incarnation has died."""
+        begin_us, self.away_since_us = self.away_since_us, 0
+        self.store.listens(self._shared.time_us)
+        self._stands_until_us = self._shared.time_us + self._grace_us
+        for session in self._shared.sessions.values():
+            for folded in session.folds.values():
+                if folded.fold is not None and folded.recorder is not None:
+                    folded.fold.pause(begin_us, self._shared.time_us)
+                    folded.recorder.drop_steps()
+                    self.store.changed(folded)
+
+    def schedule(self, folded: FoldedSubscription) -> None:
+        """Have `tick` look at a subscription when its fold is next due."""
+        if folded.fold is None:
+            return
         due_us = folded.fold.due_us
         if folded.due_us is None or due_us < folded.due_us:
             folded.due_us = due_us
@@ -323,7 +384,7 @@ class Folds:
     # What is told ----------------------------------------------------------------------------------------------------
 
     def _push(self, session: Session, number: int, told: list[Told], *, initial: bool = False) -> None:
-        session.outbox.push(self._chunk(number, told, initial=initial))
+        (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
         self._shared.touched[session.key & SESSION_MASK] = session
 
     def _chunk(self, number: int, told: list[Told], *, initial: bool = False) -> Chunk:

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import lru_cache
+from hashlib import blake2b
 from typing import Final
 
 import numpy as np
@@ -25,6 +27,12 @@ from cluster.wire import columns
 CLOCKS_US = 60_000_000
 """How far the clocks of connection points may be apart."""
 ALWAYS: Final = 1 << 63
+
+
+@lru_cache(maxsize=1024)
+def fingerprint(receives: str) -> bytes:
+    """Return a short name for `Permission.receives`, which is the same in every process."""
+    return blake2b(receives.encode(), digest_size=8).digest()
 
 
 @dataclass(slots=True, eq=False)

@@ -94,6 +94,8 @@ class InitialDelivery:
             if self._queue_some(session, durable, initial):
                 self._validity.forget(number, initial)
                 durable.served(initial.number)
+                if initial.number in session.folds:
+                    self._folds.take_valid(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
                     del session.subscriptions.initials[initial.number]
             elif durable.has_room(initial.number):
@@ -113,6 +115,9 @@ class InitialDelivery:
                     durable.mark((one.publisher, one.instance), one.sequence)
             if session.guard is not None:
                 given = session.guard.admitted_valid(given)
+            if initial.number in session.folds:
+                self._folds.take_valid(session, initial.number, given, last=False)
+                given = []
             durable.give(initial.number, given)
             self._shared.counters["valid_given"] += len(given)
         return initial.over

@@ -76,6 +76,31 @@ class RemoveSubscription(NamedTuple):
     number: int
 
 
+class SaveFold(NamedTuple):
+    """Changes to the state of a subscription's rule (`fold_store.py`).
+
+    removed: keys of which all parts are removed first. records: (key, part, bytes); each replaces what was there.
+    """
+
+    session: int
+    number: int
+    removed: list[bytes]
+    records: list[tuple[bytes, int, bytes]]
+
+
+class RemoveFold(NamedTuple):
+    """Forget all that SaveFold has said of the subscription."""
+
+    session: int
+    number: int
+
+
+class SaveListening(NamedTuple):
+    """Readings could reach the connection point until this time, microseconds since 1970."""
+
+    until_us: int
+
+
 class Append(NamedTuple):
     """Notifications at the positions from `first` to `last`; encoded."""
 
@@ -164,17 +189,19 @@ OfSession = (
     | EndSession
     | SaveSubscription
     | RemoveSubscription
+    | SaveFold
+    | RemoveFold
     | Append
     | Discard
     | DiscardAside
 )
 OfValid = SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfValid | Took | DeadLetter
+Write = OfSession | OfValid | Took | SaveListening | DeadLetter
 
 
 class SavedSession(NamedTuple):
     """A session as it is on disk. deliveries: empty if never saved; segments: (first, last, entries), ascending;
-    marks: (publisher, instance, sequence)."""
+    marks: (publisher, instance, sequence); folds: by subscription, the records of SaveFold, ascending."""
 
     session: int
     state: bytes
@@ -182,15 +209,17 @@ class SavedSession(NamedTuple):
     subscriptions: list[SaveSubscription]
     segments: list[tuple[int, int, bytes]]
     marks: list[tuple[str, int, int]] = []  # noqa: RUF012
+    folds: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
 
 
 class Recovered(NamedTuple):
-    """Everything that is on disk, for JournalRestored."""
+    """Everything that is on disk, for JournalRestored. listening_us: of the last SaveListening; 0 if there was none."""
 
     sessions: list[SavedSession]
     took: list[Took]
     valid: list[SaveValid]
     withdrawals: list[SaveWithdrawal]
+    listening_us: int = 0
 
 
 class Journalled(Protocol):

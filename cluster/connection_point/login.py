@@ -133,7 +133,7 @@ class Login:
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection = connection.number
         session.instance = hello.instance
-        session.knows_folds = hello.folds
+        session.knows_folds = hello.durable_folds if hello.durable else hello.folds
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)
         self._connections.logged_in(connection)

@@ -117,13 +117,13 @@ class ConnectionPoint:
                 self._shared.client_names.lane_down(peer)
             case Stored(upto):
                 for one in parts.journal.stored(upto):
-                    assert isinstance(one, DurableSession), "a journal of others"
-                    if one.number in self._shared.sessions:
+                    if isinstance(one, DurableSession) and one.number in self._shared.sessions:
                         self._shared.touched[one.number] = self._shared.sessions[one.number]
                 parts.client_departure.see_emptied()
             case JournalRestored(memory, now_us):
                 self._shared.time_us = now_us
                 parts.durable_sessions.restore(memory)
+                parts.fold_resumption.restore(memory)
                 parts.session_sender.restore()
                 parts.session_receiver.restore()
                 parts.validity.restore(memory, now_us)

@@ -119,9 +119,9 @@ class NotificationIntake:
                     chunk = chunk.only(subscriptions.live)
                 if session.guard is not None and len(chunk):
                     chunk = session.guard.admitted(chunk)
+                if session.durable is not None and len(chunk):
+                    self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
                 if subscriptions.initials and len(chunk):
-                    if session.durable is not None:
-                        self._note_taken(chunk)  # though nothing of it may be left
                     chunk = admitted(chunk, subscriptions.initials)
                 if session.folds and len(chunk):
                     chunk, told = self._folds.take(session, chunk)
@@ -147,7 +147,6 @@ class NotificationIntake:
             position = session.durable.push(chunk)
             if not session.durable.admits(position):
                 self._hold(exit_point, session, position, runs, used, held)
-            self._note_taken(chunk)
             return
         position = session.outbox.push(chunk)
         self._shared.touched[session.key & SESSION_MASK] = session

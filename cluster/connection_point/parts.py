@@ -13,6 +13,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_judge import FilterJudge
 from cluster.connection_point.filter_work import FilterWork
+from cluster.connection_point.fold_resumption import FoldResumption
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.forwarder import Forwarder
 from cluster.connection_point.initial_delivery import InitialDelivery
@@ -43,6 +44,8 @@ class Parts:
         shared = self.shared = Shared(slot, config, key)
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
+        folds = self.folds = Folds(shared, config, journal)
+        resumption = self.fold_resumption = FoldResumption(shared, folds)
 
         # From clients to access points.
         validity = self.validity = Validity(slot, incarnation, config, shared.relay, journal)
@@ -55,13 +58,23 @@ class Parts:
         departure = self.client_departure = ClientDeparture(shared, changes, validity)
         sessions = self.sessions = Sessions(shared, incarnation, publication_intake)
         durable_sessions = self.durable_sessions = DurableSessions(
-            shared, resident_sessions, sessions, publication_intake, changes, departure, validity
+            shared, resident_sessions, sessions, publication_intake, changes, departure, validity, folds
         )
-        receive_permissions = self.receive_permissions = ReceivePermissions(shared, config, changes, durable_sessions)
+        receive_permissions = self.receive_permissions = ReceivePermissions(
+            shared, config, changes, durable_sessions, folds
+        )
         self.session_sender = SessionSender(shared, incarnation, resident_sessions, connections, durable_sessions.end)
         departure.with_sessions(self.session_sender)
         self.session_receiver = SessionReceiver(
-            shared, resident_sessions, sessions, changes, durable_sessions, receive_permissions, departure, validity
+            shared,
+            resident_sessions,
+            sessions,
+            changes,
+            durable_sessions,
+            receive_permissions,
+            departure,
+            validity,
+            resumption,
         )
         authentication = self.authentication = Authentication(shared, connections)
         self.login = Login(
@@ -77,7 +90,6 @@ class Parts:
         )
 
         # What clients subscribe to, and what they are sent.
-        folds = self.folds = Folds(shared, config)
         self.subscription_intake = SubscriptionIntake(
             shared, changes, journal, durable_sessions, receive_permissions, departure, validity, folds
         )

@@ -23,6 +23,7 @@ import msgspec
 from cluster.config import Config
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.durable_sessions import DurableSessions
+from cluster.connection_point.folds import Folds
 from cluster.connection_point.guard import CLOCKS_US, Guard
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
@@ -54,7 +55,10 @@ class ReceivePermissions:
     _is_told:  whether the coordinator knows that the present users are in force here.
     """
 
-    def __init__(self, shared: Shared, config: Config, changes: Changes, durable_sessions: DurableSessions) -> None:
+    def __init__(
+        self, shared: Shared, config: Config, changes: Changes, durable_sessions: DurableSessions, folds: Folds
+    ) -> None:
+        self._folds = folds
         self._shared = shared
         self._changes = changes
         self._durable_sessions = durable_sessions
@@ -96,9 +100,11 @@ class ReceivePermissions:
         if former is None and not subscriptions.held and not subscriptions.closed_any:
             return  # the session is new
         if former is not None and former.receives == permission.receives:
+            self._folds.see_permission(session)
             return
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
         session.outbox.sift(None if guard is None else guard.admitted)
+        self._folds.see_permission(session)
         subscriptions.outdated = set(subscriptions.held)
         for change in subscriptions.closing.values():
             self._await(session, change)

@@ -21,7 +21,7 @@ from cluster.wire.codec import FrameReader
 from cluster.wire.frames import Bye
 
 if TYPE_CHECKING:
-    from cluster.connection_point.folds import FoldedSubscription
+    from cluster.connection_point.folded_subscription import FoldedSubscription
 
 TURN_US = 1000
 """What one client may cost in a round at most, in about microseconds of one core; see turns.py."""
@@ -234,7 +234,8 @@ class Session:
     greeting:    the arguments of a durable session's Welcome, until the connection is on disk and the matchers have
                  confirmed all its changes: then the subscriptions that Welcome names are in force.
     folds:       by number, the subscriptions that have a rule.
-    knows_folds: the client understands what these tell.
+    receives:    `folded_under` of a session that is not durable.
+    knows_folds: the client understands what rules tell.
     moved:       it has all its subscriptions at another connection point too, and waits here for what is underway.
     arrived:     all of that is in its outbox.
     """
@@ -255,16 +256,34 @@ class Session:
     stalled_ms: int | None = None
     told_ms: int | None = None
     folds: dict[int, FoldedSubscription] = field(default_factory=dict)
+    receives: str | None = None
     knows_folds: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     moved: bool = False
     arrived: bool = False
 
     def spelling(self, number: int) -> str:
-        """Return the filter of an open subscription as the client has written it."""
+        """Return the filter of an open subscription as the client has written it, without a rule."""
+        if number in self.folds:
+            return self.folds[number].filter
         if self.durable is not None:
             return self.durable.subscriptions[number].filter
         return self.subscriptions.asked[number].filter
+
+    @property
+    def folded_under(self) -> str | None:
+        """What its user could receive while its rules made their state; None if it has had no rule."""
+        return self.receives if self.durable is None else self.durable.receives
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the state of its rules is on its way to another connection point, and must not change."""
+        return self.durable is not None and self.durable.frozen
+
+    @property
+    def has_room(self) -> bool:
+        """Whether everything that is queued is within the queue's limit."""
+        return self.admits(self.outbox.end if self.durable is None else self.durable.last)
 
     def admits(self, position: Position) -> bool:
         """Tell whether what was queued up to the position is within the queue's limit."""

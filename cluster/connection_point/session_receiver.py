@@ -24,6 +24,7 @@ from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
+from cluster.connection_point.fold_resumption import FoldResumption
 from cluster.connection_point.receive_permissions import ReceivePermissions
 from cluster.connection_point.records import Session
 from cluster.connection_point.sessions import Sessions
@@ -93,7 +94,9 @@ class SessionReceiver:
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
         validity: Validity,
+        fold_resumption: FoldResumption,
     ) -> None:
+        self._fold_resumption = fold_resumption
         self._shared = shared
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
@@ -187,6 +190,7 @@ class SessionReceiver:
         key = client_key(self._shared.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._shared.view, key))
         session = arrival.session = self._durable_sessions.detached(durable, access_point)
+        self._fold_resumption.open_held(session)
         arrival.portion = self._journal.present
         changes = []
         for own, held in sorted(durable.subscriptions.items()):
@@ -232,6 +236,9 @@ class SessionReceiver:
         entries = [entry for piece in pieces if piece.entries for entry in _entries_decoder.decode(piece.entries)]
         marks = [mark for piece in pieces for mark in piece.marks]
         durable.take_over(pieces[0].state, pieces[0].deliveries, entries, marks)
+        if session.folds:
+            states = b"".join(piece.folds for piece in pieces)
+            self._fold_resumption.take_over(session, states, {mark[:2]: mark[2] for mark in marks})
         arrival.handed = []
         self._journal.then(partial(self._is_here, client_id, arrival, durable))
 

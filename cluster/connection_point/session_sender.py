@@ -31,6 +31,7 @@ import msgspec
 from cluster.connection_point.connections import Connections
 from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.fold_resumption import moved_folds
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession, Relay
@@ -215,6 +216,10 @@ class SessionSender:
         most = PIECE_BYTES // ENTRY_BYTES
         for begin in range(0, len(flat), most):
             pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", flat[begin : begin + most]))
+        folds = moved_folds(hand.session)
+        for begin in range(0, len(folds), PIECE_BYTES):
+            piece = folds[begin : begin + PIECE_BYTES]
+            pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", [], piece))
         pieces[-1] = msgspec.structs.replace(pieces[-1], last=True)
         hand.pieces = [*pieces]
         self._say(hand, 0)

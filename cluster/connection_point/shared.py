@@ -81,7 +81,7 @@ class Shared:
                 *("dropped_quota", "redelivered", "dead_letters", *LOGINS_FOR.values()),
                 *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
                 *("throttled_publish_us", "throttled_filters_us"),
-                *("folded", "told", "told_late"),
+                *("folded", "told", "told_late", "fold_restarts"),
             ),
             0,
         )

@@ -97,14 +97,14 @@ class SubscriptionIntake:
             )
             self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
-        if rule is not None or session.folds:
-            self._folds.open(session, frame.number, rule, again=frame.again, valid=valid)
         if session.durable is not None:
             if frame.policy not in DURABLE_POLICIES:
                 reason = f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}"
                 self._shared.write(session, frames.Refused(frame.request, "policy", reason, None, None))
                 return cost
             session.durable.hold(frame.number, HeldSubscription(frame.filter, frame.policy, normal_form))
+        if rule is not None or session.folds:
+            self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
         assert session.connection is not None, "nobody asks"
         now_us = self._shared.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, frame.policy, now_us)

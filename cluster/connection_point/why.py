@@ -90,8 +90,8 @@ def _subscriber(
             "permission": None if session.permission.unrestricted_receive else session.permission.receives,
             "dropped_lately": recent.drops(session.key, number),
         }
-        if number in session.folds:
-            facts["subscription"]["rule"] = session.folds[number].query.text
+        if number in session.folds and (query := session.folds[number].query) is not None:
+            facts["subscription"]["rule"] = query.text
     if question.publisher:
         facts["notification"] = _notification(question, recent, session) or _folded(question, session, now_us)
     return facts

@@ -24,4 +24,5 @@ key. Connection points use it; here is neither clock, socket nor thread. In read
     only               only
     report             show
     fold               rows, timers, the clock, and what is told
+    records            a fold on disk, and what a reading changes there
 """

@@ -74,7 +74,7 @@ class ConditionRule(Rule):
         if row.state == OFF or row.state == ENDING:
             if self._when(attributes, row.memory) is True:
                 if row.state == OFF:
-                    row.state, row.state_us, row.since_us = PENDING, at_us + self._lasting_us, at_us
+                    row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
                     told = self._end_state(row, at_us)
                 else:
                     row.state, row.state_us = ON, NEVER
@@ -82,7 +82,7 @@ class ConditionRule(Rule):
             if row.state == PENDING:
                 row.state, row.state_us = OFF, NEVER
             else:
-                row.state, row.state_us, row.since_us = ENDING, at_us + self._ended_for_us, at_us
+                row.state, row.state_us, row.since_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
                 told = self._end_state(row, at_us)
         row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
         return told
@@ -99,6 +99,14 @@ class ConditionRule(Rule):
         row.state, row.state_us = (ON, NEVER) if entered else (OFF, NEVER)
         self._memory.told(row.memory)
         return [Told("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
+
+    def postpone(self, row: ConditionRow, by_us: int) -> bool:
+        """Move the end of `lasting` or `ended_for`. Windows stay: an old reading is old, pause or not."""
+        if row.state_us == NEVER:
+            return False
+        row.state_us += by_us
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        return True
 
     def is_empty(self, row: ConditionRow) -> bool:
         """Tell whether a new row would do as well."""

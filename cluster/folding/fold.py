@@ -16,11 +16,14 @@ come.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import Any
 
 import msgspec
 
+from cluster.errors import RefusedError
 from cluster.folding.condition import ConditionRow, ConditionRule
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.lexer import SECOND
@@ -52,7 +55,7 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 class FoldState(msgspec.Struct, array_like=True):
-    """A fold as data. format: FORMAT of the release that wrote it."""
+    """A fold as data. format: FORMAT of the release that wrote it. pause: see `Fold.pause`. parts: its limit."""
 
     format: int
     query: str
@@ -61,6 +64,30 @@ class FoldState(msgspec.Struct, array_like=True):
     is_full: bool
     rows: dict[Key, AnyRow]
     waiting: list[tuple[int, Arrival]]
+    pause: tuple[int, int] = (0, 0)
+    parts: int = 0
+
+
+RowStep = tuple[int, Arrival | None]
+"""What a row has taken, and at which time: a reading, or with None its timer."""
+
+
+@dataclass(slots=True)
+class FoldChanges:
+    """What has changed in a fold since it was last saved.
+
+    rows:    by key, the steps that the row has taken; None if it is new, gone or changed in another way.
+    waiting: readings that have begun to wait for the clock, with their time; None for those that wait no more.
+    """
+
+    rows: dict[Key, list[RowStep] | None]
+    waiting: dict[Arrival, int | None]
+
+    def step(self, key: Key, at_us: int, arrival: Arrival | None) -> None:
+        """Note a step of a row."""
+        steps = self.rows.setdefault(key, [])
+        if steps is not None:
+            steps.append((at_us, arrival))
 
 
 _state_of_bytes = msgspec.msgpack.Decoder(FoldState)
@@ -73,6 +100,7 @@ class Fold:
     clock_us: what is due up to here was done. keyless: readings without the attributes of their key or time.
     size:    about how many bytes it takes with all rows.
     last_key: of the reading that was taken last; None if it has no row yet.
+    changes: where the fold is kept on disk (`records.py`); else None.
     _timers: (due, key), the earliest first; `_scheduled` has the one that counts for each key. It may be too early,
              never too late.
     _waiting: where it is ordered, what the clock has not reached.
@@ -101,6 +129,7 @@ class Fold:
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
         self.last_key: Key | None = None
+        self.changes: FoldChanges | None = None
         self._is_full = False
         self._timers: list[tuple[int, Key]] = []
         self._scheduled: dict[Key, int] = {}
@@ -135,6 +164,8 @@ class Fold:
         if self.query.ordered and not is_late:
             place = (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, attributes, False)
             heappush(self._waiting, place)
+            if self.changes is not None:
+                self.changes.waiting[arrival] = own_us
             if self.query.at is not None:
                 told = self._pass(own_us - (self.query.late or 0))
             elif len(self._waiting) > self.limits.parts:
@@ -148,6 +179,15 @@ class Fold:
         if self.query.at is not None:
             return []
         return self._numbered(self._pass(clock_us))
+
+    def pause(self, begin_us: int, end_us: int) -> None:
+        """Leave a time in which no reading could come out of `silent`, `lasting` and `ended_for`."""
+        if self.query.at is not None or end_us <= begin_us:
+            return
+        self._rule.set_pause((begin_us, end_us))
+        for key, row in self.rows.items():
+            if self._rule.postpone(row, end_us - begin_us) and self.changes is not None:
+                self.changes.rows[key] = None
 
     def current(self) -> list[Told]:
         """Return what holds now, as if it was told anew."""
@@ -194,6 +234,8 @@ class Fold:
 
     def _next_waiting(self) -> list[Told]:
         own_us, _, _, _, arrival, attributes, _ = heappop(self._waiting)
+        if self.changes is not None:
+            self.changes.waiting[arrival] = None
         return self._fire(own_us) + self._fold(own_us, arrival, attributes, False)
 
     def _fire(self, until_us: int) -> list[Told]:
@@ -215,6 +257,8 @@ class Fold:
         return told
 
     def _fire_row(self, row: AnyRow, key: Key) -> list[Told]:
+        if self.changes is not None:
+            self.changes.step(key, row.due_us, None)
         row.time_us = max(row.time_us, row.due_us)
         told = self._rule.fire(row, row.due_us)
         for one in told:
@@ -251,6 +295,8 @@ class Fold:
         elif known is not None and is_empty:
             self._remove(key, row)
         elif known is not None:
+            if self.changes is not None:
+                self.changes.step(key, at_us, arrival)
             self._weigh(row)
             self._schedule(key, row)
         return before + told if before else told
@@ -261,12 +307,16 @@ class Fold:
 
     def _keep(self, key: Key, row: AnyRow) -> None:
         self.rows[key] = row
+        if self.changes is not None:
+            self.changes.rows[key] = None
         self._budget.add(1, 0)
         self._weigh(row)
         self._schedule(key, row)
 
     def _remove(self, key: Key, row: AnyRow) -> None:
         del self.rows[key]
+        if self.changes is not None:
+            self.changes.rows[key] = None
         self._scheduled.pop(key, None)
         self.size -= row.size
         self._budget.add(-1, -row.size)
@@ -289,11 +339,11 @@ class Fold:
                 heapify(self._timers)
 
     def _forget(self, clock_us: int) -> None:
-        """Remove the rows of keys of which nothing has come for long."""
+        """Remove the rows of keys of which nothing has come for long, and for which nothing is due."""
         self._sweep_us = clock_us + self.limits.forget_us // 8
         before_us = clock_us - self.limits.forget_us
         for key, row in [one for one in self.rows.items() if one[1].time_us <= before_us]:
-            if self._rule.forgettable(row):
+            if row.due_us == NEVER and self._rule.forgettable(row):
                 self._remove(key, row)
 
     def _numbered(self, told: list[Told]) -> list[Told]:
@@ -309,29 +359,60 @@ class Fold:
 
     # As data -------------------------------------------------------------------------------------------------------
 
+    def head(self) -> FoldState:
+        """Return the state without rows and waiting readings."""
+        pause, parts = self._rule.pause, self.limits.parts
+        return FoldState(FORMAT, self.query.text, self.told, self.clock_us, self._is_full, {}, [], pause, parts)
+
+    def waiting(self) -> list[tuple[int, Arrival]]:
+        """Return the readings that wait for the clock, each with its time, in order."""
+        return [(one[0], one[4]) for one in sorted(self._waiting, key=lambda one: one[:4])]
+
     def encoded(self) -> bytes:
         """Return the state as bytes, for `restore`."""
-        waiting = [(one[0], one[4]) for one in sorted(self._waiting, key=lambda one: one[:4])]
-        state = FoldState(FORMAT, self.query.text, self.told, self.clock_us, self._is_full, self.rows, waiting)
-        return msgspec.msgpack.encode(state)
+        return msgspec.msgpack.encode(msgspec.structs.replace(self.head(), rows=self.rows, waiting=self.waiting()))
 
     def restore(self, state: bytes) -> None:
-        """Take up an encoded state of the same query; timers are made from its rows.
+        """Take up an encoded state, as `resume` does."""
+        self.resume(_state_of_bytes.decode(state), {})
+
+    def resume(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+        """Take up a state of the same query, and the steps that its rows took later; timers are made from the rows.
 
         Raises: ValueError for a state that is another query's, or in a format that this release does not know.
         """
-        found = _state_of_bytes.decode(state)
         if found.format != FORMAT or found.query != self.query.text:
             raise ValueError("the state is of another query or format")
+        if steps:
+            self._repeat(found, steps)
         self.close()
         self._weigh_itself()
+        self._rule.set_pause(found.pause)
         self.told, self.clock_us, self._is_full = found.told, found.clock_us, found.is_full
+        if self.query.at is None:
+            self._sweep_us = found.clock_us  # or a fold that is resumed every few days would never forget a key
         for key, row in found.rows.items():
             row.size = 0
             self._keep(key, row)
         for own_us, one in found.waiting:
             attributes = _attributes.decode(one.payload)
             heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
+
+    def _repeat(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+        """Have rows take their steps again, under the limit of that time. What they tell was told then."""
+        rule = _rule_of(self.query, FoldLimits(parts=found.parts))
+        rule.set_pause(found.pause)
+        try:
+            for key, taken in steps.items():
+                row = found.rows[key]
+                for at_us, arrival in taken:
+                    row.time_us = max(row.time_us, at_us)
+                    if arrival is None:
+                        rule.fire(row, at_us)
+                    else:
+                        rule.take(row, arrival, _attributes.decode(arrival.payload), at_us)
+        except RefusedError as error:
+            raise ValueError("the steps do not fit their row") from error
 
 
 def _rule_of(query: Query, limits: FoldLimits, context: Context) -> Rule:

@@ -125,9 +125,26 @@ class Rule:
     """One of the seven rules: what a row of it does with what comes and with what is due.
 
     by_clock: only the fold's clock makes something due, not a reading's own time; and readings keep theirs.
+    pause:    begin and end of the last time in which no reading could come.
     """
 
     by_clock = False
+    pause = (0, 0)
+
+    def set_pause(self, pause: tuple[int, int]) -> None:
+        """Note the last time in which no reading could come."""
+        self.pause = pause
+
+    def deadline(self, at_us: int, length_us: int) -> int:
+        """Return when a wait that begins at this time is over; the pause does not count."""
+        begin_us, end_us = self.pause
+        if at_us >= end_us or not length_us:
+            return at_us + length_us
+        return at_us + length_us + end_us - max(at_us, begin_us)
+
+    def postpone(self, row: Any, by_us: int) -> bool:
+        """Move the row's deadlines for silence, `lasting` and `ended_for`; tell whether it has any."""
+        return False
 
     def new(self, at_us: int) -> Any:
         """Return the row of a new key."""

@@ -39,13 +39,20 @@ class SilenceRule(Rule):
         """Take a reading."""
         told = [Told("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
         row.heard_us, row.is_silent, row.newest = at_us, False, arrival
-        row.due_us = at_us + self._silent_us
+        row.due_us = self.deadline(at_us, self._silent_us)
         return told
 
     def fire(self, row: SilenceRow, at_us: int) -> list[Told]:
         """Tell that nothing has come."""
         row.is_silent, row.due_us = True, NEVER
         return [Told("silent", at_us, row.newest, since_us=row.heard_us)]
+
+    def postpone(self, row: SilenceRow, by_us: int) -> bool:
+        """Move the moment at which the key counts as silent."""
+        if row.is_silent:
+            return False
+        row.due_us += by_us
+        return True
 
     def is_empty(self, row: SilenceRow) -> bool:
         """Return False: the row is needed to notice that nothing comes."""
@@ -108,6 +115,16 @@ class WatchedConditionRule(Rule):
             told += self.silence.fire(row.silence, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return told
+
+    def set_pause(self, pause: tuple[int, int]) -> None:
+        """Note the pause for both."""
+        self.pause = self.condition.pause = self.silence.pause = pause
+
+    def postpone(self, row: WatchedRow, by_us: int) -> bool:
+        """Move the deadlines of both."""
+        moved = self.condition.postpone(row.condition, by_us) | self.silence.postpone(row.silence, by_us)
+        row.due_us = min(row.silence.due_us, row.condition.due_us)
+        return moved
 
     def is_empty(self, row: WatchedRow) -> bool:
         """Return False: the row is needed to notice that nothing comes."""

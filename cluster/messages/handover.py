@@ -34,6 +34,7 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     state, deliveries: as on disk; in the first piece only.
     entries: notifications that the client has not settled, encoded as (position, entry as on disk).
     marks:   (publisher, instance, sequence): the last publication of each that the sender has taken for the session.
+    folds:   a piece of the bytes that hold the state of its rules.
     """
 
     handover: int
@@ -44,6 +45,7 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     deliveries: bytes
     entries: bytes
     marks: list[tuple[str, int, int]]
+    folds: bytes = b""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):

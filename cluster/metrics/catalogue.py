@@ -409,6 +409,7 @@ STATE = (
     _counter("folded", CONNECTION_POINT, "Matches that these rules have taken."),
     _counter("told", CONNECTION_POINT, "Notifications that they have made of them."),
     _counter("told_late", CONNECTION_POINT, "Those of them about readings that came after the rule's clock."),
+    _counter("fold_restarts", CONNECTION_POINT, "Times that a rule has lost its state and told `restarted`."),
     _gauge(
         "publishers_known",
         EXIT_POINT,

@@ -19,11 +19,14 @@ from cluster.connection_point.journal import (
     ForgetMarks,
     OfSession,
     Recovered,
+    RemoveFold,
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
     SaveDeliveries,
     SavedSession,
+    SaveFold,
+    SaveListening,
     SaveMark,
     SaveSession,
     SaveSubscription,
@@ -42,6 +45,7 @@ class _Rows:
     marks: dict[tuple[str, int], int] = field(default_factory=dict)
     subscriptions: dict[int, SaveSubscription] = field(default_factory=dict)
     segments: dict[int, tuple[int, int, bytes]] = field(default_factory=dict)  # by last position
+    folds: dict[int, dict[bytes, dict[int, bytes]]] = field(default_factory=dict)  # by number, key and part
 
 
 class SessionDisk:
@@ -53,6 +57,7 @@ class SessionDisk:
         self._took: dict[tuple[str, int], int] = {}
         self._valid: dict[tuple[str, int, int], SaveValid] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # the latest last
+        self._listening_us = 0
         self._waiting: deque[Store] = deque()
 
     def ask(self, portion: Store) -> None:
@@ -79,8 +84,10 @@ class SessionDisk:
         return upto
 
     def crash(self) -> None:
-        """The process has died: what waits is lost."""
+        """The process has died: what waits is lost. The next one removes the folds of closed subscriptions."""
         self._waiting.clear()
+        for rows in self._sessions.values():
+            rows.folds = {number: keys for number, keys in rows.folds.items() if number in rows.subscriptions}
 
     def _write(self, write: Write) -> None:
         match write:
@@ -88,6 +95,8 @@ class SessionDisk:
                 self.dead_letters.append(line)
             case Took(publisher, instance, sequence):
                 self._took[publisher, instance] = sequence
+            case SaveListening(until_us):
+                self._listening_us = until_us
             case SaveValid(publisher, instance, sequence):
                 self._valid[publisher, instance, sequence] = write
             case RemoveValid(publisher, instance, sequence):
@@ -115,6 +124,14 @@ class SessionDisk:
                 rows.subscriptions[number] = write
             case RemoveSubscription(_, number):
                 rows.subscriptions.pop(number, None)
+            case SaveFold(_, number, removed, records):
+                keys = rows.folds.setdefault(number, {})
+                for key in removed:
+                    keys.pop(key, None)
+                for key, part, record in records:
+                    keys.setdefault(key, {})[part] = record
+            case RemoveFold(_, number):
+                rows.folds.pop(number, None)
             case Append(_, first, last, entries):
                 rows.segments[last] = (first, last, entries)
             case Discard(_, upto):
@@ -136,8 +153,12 @@ class SessionDisk:
                 [rows.subscriptions[number] for number in sorted(rows.subscriptions)],
                 [rows.segments[last] for last in sorted(rows.segments)],
                 [(*publisher, sequence) for publisher, sequence in sorted(rows.marks.items())],
+                {
+                    number: sorted((key, *part) for key, parts in keys.items() for part in parts.items())
+                    for number, keys in rows.folds.items()
+                },
             )
             for session, rows in sorted(self._sessions.items())
         ]
         took = [Took(*key, sequence) for key, sequence in self._took.items()]
-        return Recovered(sessions, took, list(self._valid.values()), list(self._withdrawals))
+        return Recovered(sessions, took, list(self._valid.values()), list(self._withdrawals), self._listening_us)

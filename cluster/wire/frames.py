@@ -86,6 +86,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     user, password: who logs in, and its secret, password or token; "" where that is not asked for, or a certificate
                     tells it. A client id that begins with "/" gets the user's name before it.
     folds:          the client understands `Notify.facts`; only then may its subscriptions have a rule behind `then`.
+    durable_folds:  the same for a durable session.
     """
 
     version: int
@@ -99,6 +100,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     user: str = ""
     password: str = ""
     folds: bool = False
+    durable_folds: bool = False
 
     def __repr__(self) -> str:
         """Leave the password out, as this may stand in a log."""
@@ -141,7 +143,7 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     number: the client's own, 0 <= number < 2**20; kept over reconnects. A new subscription wants a number that was
             not used before: what the closed one matched may still be on its way and would be taken for the new one's.
     filter: in text form, or in JSON form if it starts with a brace. In text form `then` and a rule may follow: what
-            comes is then what the rule tells (`cluster/folding/`), with `Notify.facts`. Not in a durable session.
+            comes is then what the rule tells (`cluster/folding/`), with `Notify.facts`.
     policy: what happens when the client does not keep up: "block", "drop_oldest", "drop_newest", "disconnect", or
             "latest_per_key(attribute)", the name in backticks if it is no identifier. A new policy holds for what is
             matched afterwards.

@@ -44,8 +44,8 @@ def told_is_judged_by_sequence(replace: Replace) -> None:
 def restart_untold(replace: Replace) -> None:
     original = Folds.open
 
-    def open(self: Folds, session: Any, number: int, query: Any, *, again: bool, valid: bool) -> None:
-        original(self, session, number, query, again=False, valid=valid)
+    def open(self: Folds, session: Any, number: int, query: Any, *, again: bool, **more: Any) -> None:
+        original(self, session, number, query, again=False, **more)
 
     replace(Folds, "open", open)
 

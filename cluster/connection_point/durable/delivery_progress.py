@@ -13,7 +13,7 @@ from typing import NamedTuple
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import FramePortion, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
-from cluster.connection_point.guard import Guard
+from cluster.connection_point.guard import Guard, fingerprint
 
 
 class Freed(NamedTuple):
@@ -125,7 +125,7 @@ class DeliveryProgress:
             if self.flight and self._used_bytes >= self._flow.flight_bytes:
                 break
             self.ready.popleft()
-            if guard is not None and not guard.admits(entry.run[2], entry.payload):
+            if guard is not None and not _admits(guard, entry):
                 withheld.append(entry)
                 continue
             cost = entry.size
@@ -133,7 +133,7 @@ class DeliveryProgress:
             self._used_bytes += cost
             self.flight[position] = cost
             self.sent = max(self.sent, position)
-            if entries and size + cost > self._frame_bytes:
+            if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
                 out.append(self._portion(entries))
                 entries, size = [], 0
             entries.append(entry)
@@ -200,3 +200,13 @@ class DeliveryProgress:
         assert len(self.flight) <= self._used <= self.window or not self.window
         assert all(position <= queue.stored for position in self.flight), "sent and not stored"
         assert not queue.unstored.intersection(self.flight), "sent and not stored"
+
+
+def _admits(guard: Guard, entry: OwedNotification) -> bool:
+    """Tell whether the client may receive a notification. What a rule has told follows from many readings, which cannot
+    be tested any more: it passes if the user may receive the same as then."""
+    if entry.facts is None:
+        return guard.admits(entry.run[2], entry.payload)
+    if entry.told_under == fingerprint(guard.permission.receives) or entry.facts.what in ("restarted", "ended"):
+        return True
+    return bool(entry.run[0]) and guard.permission.admits(entry.payload)

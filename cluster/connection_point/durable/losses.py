@@ -82,5 +82,6 @@ def dead_letter(client_id: str, entry: OwedNotification, deliveries: int) -> byt
             "time_us": entry.run[2],
             "subscriptions": columns.unpack(columns.UINT32, entry.numbers),
             "attributes": msgspec.msgpack.decode(entry.payload),
+            **({} if entry.facts is None else {"facts": msgspec.structs.asdict(entry.facts)}),
         }
     )

@@ -133,6 +133,8 @@ class Places:
             self.initials[number] = initial
             own = columns.pack(columns.UINT32, [number])
             for entry in self._queue.entries.values():
+                if entry.facts is not None:
+                    continue  # what came live for a rule is saved with its fold
                 if entry.position > last and own in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
                     initial.came_live(entry.run[:2], entry.sequence)
         for number in closed:

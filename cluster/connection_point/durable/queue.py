@@ -13,7 +13,7 @@ from collections.abc import Iterable
 import msgspec
 
 from cluster.config import Durable
-from cluster.connection_point.durable.entries import OwedNotification, RunKey, StoredNotification
+from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
 from cluster.wire.sequences import Ranges
 
@@ -57,9 +57,9 @@ class UnsettledQueue:
 
     # Coming and going --------------------------------------------------------------------------------------------
 
-    def push(self, run: RunKey, sequence: int, numbers: bytes, payload: bytes, *, blocks: bool) -> OwedNotification:
+    def push(self, entry: OwedNotification) -> OwedNotification:
         """Give a notification the next position."""
-        entry = OwedNotification(self.next, run, sequence, numbers, payload, blocks)
+        entry.position = self.next
         self.next += 1
         self.add(entry)
         return entry

@@ -10,7 +10,7 @@ keeps that in `marks`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import islice
+from itertools import islice, repeat
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,7 +32,7 @@ from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.shelf import Shelf
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.unread import UnreadSubscriptions
-from cluster.connection_point.guard import Guard
+from cluster.connection_point.guard import Guard, fingerprint
 from cluster.connection_point.journal import (
     ASIDE,
     ForgetMarks,
@@ -100,6 +100,8 @@ class DurableSession:
         """For a session that has moved lately, or is about to: the last sequence it was offered of each publisher."""
         self.is_owned = False
         """Whether it has belonged to a user: then its normal forms may have been made with a permission."""
+        self.receives: str | None = None
+        """What its user could receive while its rules made their state; None if it has had no rule."""
         self.is_known_here = True
         """False while the coordinator has not confirmed that this is the home of a session that has moved here."""
         self.instance = 0
@@ -134,7 +136,7 @@ class DurableSession:
         session.expires_s = state.expires_s
         session._settlement.max_deliver = state.max_deliver
         session.name = state.name or saved.session
-        session.is_owned = state.owned
+        session.is_owned, session.receives = state.owned, state.receives
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
         session.frozen = state.frozen_to is not None
         if state.moved:
@@ -215,19 +217,24 @@ class DurableSession:
         numbers = columns.cut(chunk.numbers, [4 * count for count in matches])
         payloads = columns.cut(chunk.payload, lengths)
         blocked = Position(0)
-        for run, sequence, own, payload in zip(
+        told_under = fingerprint(self.receives or "") if chunk.facts else b""
+        for run, sequence, own, payload, facts in zip(
             columns.unpack(columns.UINT32, chunk.run),
             columns.unpack(columns.UINT64, chunk.sequence),
             numbers,
             payloads,
+            chunk.facts or repeat(None, len(chunk)),
             strict=True,
         ):
             read, aside = self._shelf.split(own)
+            entry = OwedNotification(
+                0, chunk.runs[run], sequence, read, payload, self._blocks(read), False, facts, told_under
+            )
             if aside:
-                self._shelf.put(OwedNotification(0, chunk.runs[run], sequence, aside, payload, False), aside)
+                self._shelf.put(entry, aside)
                 if not read:
                     continue
-            entry = self._queue.push(chunk.runs[run], sequence, read, payload, blocks=self._blocks(read))
+            self._queue.push(entry)
             self._delivery_progress.ready.append(entry.position)
             if entry.blocks:
                 blocked = Position(entry.position)
@@ -501,7 +508,7 @@ class DurableSession:
         self.arriving = None
         self.instance, self.expires_s = state.instance, state.expires_s
         self._settlement.max_deliver = state.max_deliver
-        self.name = state.name
+        self.name, self.receives = state.name, state.receives
         self.is_owned = self.is_owned or state.owned
         self._losses.untold = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
@@ -598,6 +605,7 @@ class DurableSession:
             sorted(self._shelf.numbers),
             self._unread.parted,
             self.is_owned,
+            self.receives,
         )
 
     def on_disk(self, receipt: Any) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 import msgspec
 
@@ -68,7 +69,7 @@ class Shelf:
         """Put a notification behind the others, for these subscriptions. again: a client may have had it."""
         place = self._next
         self._next += 1
-        own = OwedNotification(place, entry.run, entry.sequence, numbers, entry.payload, False, entry.given)
+        own = replace(entry, position=place, numbers=numbers, blocks=False)
         if again:
             self.again.add(place)
         self._fresh.append(place)

@@ -20,7 +20,7 @@ class SavedState(msgspec.Struct, array_like=True):
     moved:   it has marks (`marks.py`).
     aside:   subscriptions that are set aside (`shelf.py`). parted: there were some at some time, so that after a crash
              a notification may be on disk both in the queue and on the shelf.
-    owned:   see DurableSession.is_owned.
+    owned:   see DurableSession.is_owned. receives: see DurableSession.receives.
     """
 
     client_id: str
@@ -41,6 +41,7 @@ class SavedState(msgspec.Struct, array_like=True):
     aside: list[int] = []
     parted: bool = False
     owned: bool = False
+    receives: str | None = None
 
     @property
     def sent(self) -> int:

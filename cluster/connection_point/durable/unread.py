@@ -7,6 +7,7 @@ read again, it goes back, behind what is in the queue.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import replace
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
@@ -79,8 +80,7 @@ class UnreadSubscriptions:
             return 0
         back = self._shelf.take_out(numbers)
         for one, own, again in back:
-            entry = self._queue.push(one.run, one.sequence, own, one.payload, blocks=self._blocks(own))
-            entry.given = one.given
+            entry = self._queue.push(replace(one, numbers=own, blocks=self._blocks(own)))
             self._delivery_progress.ready.append(entry.position)
             if again:
                 self._delivery_progress.count(entry.position)
@@ -90,10 +90,11 @@ class UnreadSubscriptions:
         """After a crash, keep one copy of a notification that is on disk twice: the last, as it was moved there."""
         if not self.parted:
             return
-        known: set[tuple[str, int, int, int]] = set()
+        known: set[tuple[object, ...]] = set()
         for entry in reversed([*self._queue.entries.values(), *self._shelf.entries.values()]):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
-            own = [(entry.run[0], entry.run[1], entry.sequence, number) for number in numbers]
+            told = entry.facts and (entry.facts.number, entry.facts.at_us)  # a rule may tell one reading several times
+            own = [(entry.run[0], entry.run[1], entry.sequence, number, told) for number in numbers]
             rest = [number for number, one in zip(numbers, own, strict=True) if one not in known]
             known.update(own)
             if len(rest) < len(numbers) and entry.position < ASIDE:

@@ -139,6 +139,11 @@ class Initial:
 
     # A later incarnation -------------------------------------------------------------------------------------------
 
+    @property
+    def live_from(self) -> dict[Origin, int]:
+        """Of each publisher the first publication that has come live; for `came_live`."""
+        return self._live_from
+
     def given(self) -> list[tuple[str, int, list[int]]]:
         """Return (publisher, instance, sequences) of what was given and may still come live; for `resume`."""
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]

@@ -233,13 +233,11 @@ async def test_what_cannot_be_is_refused_with_its_place() -> None:
     async with (
         LocalCluster(config=SOON) as cluster,
         cluster.connect("lab") as lab,
-        cluster.connect("kept", durable=True) as kept,
     ):
         refused: list[tuple[Client, tuple[str, dict[str, Any]], str]] = [
             (lab, ("x > 0 then top 3", {}), "'top' needs 'by' at position 10"),
             (lab, ("x > 0 then best 3", {}), "expected one of when"),
             (lab, ("x > 0 then every 1h", {"every": "1h"}), "has a rule behind 'then' already"),
-            (kept, ("x > 0", {"every": "1h"}), "a durable session takes filters alone"),
         ]
         for client, (filter, options), reason in refused:
             with pytest.raises(FilterError) as caught:
