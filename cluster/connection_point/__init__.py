@@ -28,6 +28,7 @@
     books                  what became of all publications: matched, rejected, in flight, ...
     subscription_intake    from Subscribe to Done
     receive_permissions    the permission of its user, joined to each subscription
+    shared_groups          subscriptions that several clients share, so that one of them gets each publication
     guard                  keeps from a client what it may not receive, while its permission changes
     filter_work            how much work filters may be
     changes                changes that the matchers have not confirmed, and what a recovery sends again

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from cluster.connection_point.forwarder import Forwarder
 from cluster.connection_point.records import PendingChange, Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.shared_groups import group_member
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -130,12 +131,13 @@ class Changes:
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
         """Return a change under a new number, which is underway from here. closed: the subscription's, if it ends."""
-        change = SubscriptionChange(self.number(), subscription, normal_form)
+        owner = self._shared.sessions.get(session)
+        member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
+        change = SubscriptionChange(self.number(), subscription, normal_form, member)
         size = len(normal_form or b"")
         self.underway[change.change] = PendingChange(session, request, closed, size, change)
         self._order.setdefault(subscription, deque()).append(change.change)
         self._bytes += size
-        owner = self._shared.sessions.get(session)
         if owner is not None and owner.durable is not None:
             owner.subscriptions.unanswered += 1
         return change
@@ -162,6 +164,15 @@ class Changes:
             if not order:
                 del self._order[change.message.subscription]
         return answered
+
+    def tell_groups(self, session: Session) -> None:
+        """Tell the matchers that a durable session with shared subscriptions has got or lost its connection."""
+        subscriptions = session.subscriptions
+        for number, held in subscriptions.held.items() if subscriptions.shared_any else ():
+            if held.member != group_member(session, number):
+                change = self.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+                subscriptions.held[number] = change
+                self.send(session.access_point, [change])
 
     def close_all(self, session: Session) -> None:
         """Have the matchers remove all subscriptions of a session that has ended; no client waits for that."""

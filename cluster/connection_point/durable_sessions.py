@@ -22,6 +22,7 @@ from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
 from cluster.connection_point.sessions import Sessions
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.shared_groups import group_member
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import (
     ACCESS_POINT,
@@ -72,7 +73,7 @@ class DurableSessions:
             for number, held in durable.subscriptions.items():
                 identity = subscription_id(session.key, number)
                 session.subscriptions.held[number] = SubscriptionChange(
-                    self._changes.number(), identity, held.normal_form
+                    self._changes.number(), identity, held.normal_form, group_member(session, number)
                 )
             self._unregistered.append(session)
 
@@ -134,6 +135,8 @@ class DurableSessions:
         """Send the client of a durable session its Welcome, if the connection is on disk and the matchers have answered
         all changes of the session."""
         durable, greeting = session.durable, session.greeting
+        if greeting is not None:
+            self._changes.tell_groups(session)
         if greeting is not None and durable is not None and durable.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._sessions.welcome(session, *greeting)
@@ -143,6 +146,7 @@ class DurableSessions:
         """Take note that the connection has ended; the session stays."""
         session.connection = None
         session.greeting = None
+        self._changes.tell_groups(session)
         self._publication_intake.end(session)
         durable.detach(self._shared.now_ms or None)  # there is no clock before the first tick
         self._shared.touched[durable.number] = session

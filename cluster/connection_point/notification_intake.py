@@ -20,6 +20,7 @@ from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.shared_groups import GroupDeliveries
 from cluster.connection_point.valid.initial import admitted
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 from cluster.messages.ids import SESSION_MASK
@@ -44,6 +45,7 @@ class NotificationIntake:
         self.held: dict[tuple[int, int], int] = {}
         self._delivered: dict[int, list[int]] = {}
         self._recoveries = 0
+        self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
         """Put each session's notifications into its queue; hold back the tokens of runs for which there is no room.
@@ -112,7 +114,9 @@ class NotificationIntake:
                         before, chunk = chunk, session.durable.offered(chunk)
                         if len(chunk) < len(before) and not session.admits(session.durable.last):
                             self._hold(exit_point, session, session.durable.last, message.runs, used, held)
-                if doubles and (session.durable is None or not session.durable.keeps_marks):
+                if session.subscriptions.shared_any and (session.durable is None or not session.durable.keeps_marks):
+                    chunk = self._groups.without_doubles(session, chunk, [place in doubles for place in chosen])
+                elif doubles and (session.durable is None or not session.durable.keeps_marks):
                     chunk = self._without(doubles, exit_point, session, chunk, chosen, message.runs, run_of, held)
                 subscriptions = session.subscriptions
                 if subscriptions.closed_any and len(chunk):

@@ -178,6 +178,7 @@ class ClientSubscriptions:
     live:       by number, whether the subscription is open; grows with the numbers used.
     closed_any: some subscription was ever closed; closed_now: since the last Drained, so that the queue still has to be
                 cleared of it.
+    shared_any: some subscription was ever shared (`shared_groups.py`).
     serving:    by number, subscriptions that are, or will be, given valid publications; until it is empty, nothing is
                 taken from the outbox.
     initials:   these, and those to which a given publication may still come live. A durable session has both of them in
@@ -193,6 +194,7 @@ class ClientSubscriptions:
     live: np.ndarray[Any, Any] = field(default_factory=lambda: np.zeros(64, np.bool_))
     closed_any: bool = False
     closed_now: bool = False
+    shared_any: bool = False
     serving: dict[int, Initial] = field(default_factory=dict)
     initials: dict[int, Initial] = field(default_factory=dict)
     unanswered: int = 0

@@ -13,6 +13,7 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.receive_permissions import ReceivePermissions
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.shared_groups import split_policy
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, FilterNotPermittedError, PolicyError
@@ -83,7 +84,8 @@ class SubscriptionIntake:
         merges = Work.merges
         try:
             limits = self._receive_permissions.limits
-            policy = policy_of(frame.policy, limits)
+            queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
+            policy = policy_of(queue_policy, limits)
             filter, rule = self._folds.read(session, frame, limits)
             normal_form = self._receive_permissions.normal_form(filter, session.permission)
         except PolicyError as error:
@@ -98,16 +100,16 @@ class SubscriptionIntake:
             self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
         if session.durable is not None:
-            if frame.policy not in DURABLE_POLICIES:
+            if queue_policy not in DURABLE_POLICIES:
                 reason = f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}"
                 self._shared.write(session, frames.Refused(frame.request, "policy", reason, None, None))
                 return cost
-            session.durable.hold(frame.number, HeldSubscription(frame.filter, frame.policy, normal_form))
+            session.durable.hold(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
         assert session.connection is not None, "nobody asks"
         now_us = self._shared.connections[session.connection].now_us
-        subscriptions.asked[frame.number] = AskedSubscription(filter, frame.policy, now_us)
+        subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
         subscriptions.live = columns.mask_with(subscriptions.live, frame.number)
         subscriptions.live[frame.number] = True
         session.outbox.set_policy(frame.number, policy)

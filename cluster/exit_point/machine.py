@@ -37,6 +37,7 @@ from cluster.exit_point.deliveries import deliveries
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.exit_point.matched import Found, merge
 from cluster.exit_point.settlement import Settlement, settled_before
+from cluster.exit_point.shared_groups import keep_one_member
 from cluster.exit_point.written import Written
 from cluster.messages import (
     CONNECTION_POINT,
@@ -54,6 +55,7 @@ from cluster.messages import (
     EpochEnded,
     Event,
     Flush,
+    GroupMember,
     Install,
     Instruction,
     Message,
@@ -346,6 +348,12 @@ class ExitPoint:
 
     def _hand_over(self, share: Share, found: Found, several: bool, owed: list[Waiting]) -> None:
         """Send each connection point the notifications of its clients. several: matchers have answered."""
+        members: dict[int, GroupMember] = {}
+        for result in share.results.values():
+            if result.members:
+                members |= result.members
+        if members:
+            keep_one_member(share.runs, found, members)
         places = sorted(found) if several else found
         for slot, message, count in deliveries(share.runs, found, places, owed, self._settlement.token):
             self.counters["notifications"] += count

@@ -56,6 +56,7 @@ from cluster.messages import (
     Event,
     Flush,
     GroupCopy,
+    GroupMember,
     GroupsEnd,
     GroupsTaken,
     Install,
@@ -109,6 +110,7 @@ class Matcher:
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
         self.table = SubscriptionTable()
+        self._members: dict[int, GroupMember] = {}  # the shared ones among the table's subscriptions
         self._view: View | None = None
         self._transfer: GroupTransfer | None = None
         self._unswitched: set[int] = set()  # access points of the present view that have not switched to the next
@@ -232,10 +234,15 @@ class Matcher:
             self.index.add_encoded(subscription, change.normal_form, client)
             self.table.put(group, change)
             self._removed.pop(subscription, None)
+            if change.member is None:
+                self._members.pop(subscription, None)
+            else:
+                self._members[subscription] = change.member
 
     def _take_out(self, group: int, subscription: int) -> None:
         if self.table.remove(group, subscription):
             self.index.remove(subscription)
+            self._members.pop(subscription, None)
 
     # A view change -----------------------------------------------------------------------------------------------
 
@@ -359,15 +366,20 @@ class Matcher:
         counters["hits"] += hits.count
         counters["rejected"] += len(publications.rejected)
         shown = self._tells and teller_of(batch.expect, batch.sequence) == self._slot
+        members = self._members_among(hits) if self._members else None
         out: list[Instruction] = []
         for part in _parts(batch, publications):
             matched, found = self._answer(publications, hits, part.ranges, shown)
             counters["matched"] += matched
             result = Result(
-                batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *found
+                batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *found, members
             )
             out.append(Send(Peer(EXIT_POINT, part.exit_point), result))
         return out
+
+    def _members_among(self, hits: Hits) -> dict[int, GroupMember] | None:
+        """Return the shared subscriptions that have hits; None if none has."""
+        return {one: self._members[one] for one in sorted(self._members.keys() & hits.ids().tolist())} or None
 
     def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], shown: bool) -> tuple[int, Columns]:
         """Return how many publications in these ranges have hits, and the answer about them.

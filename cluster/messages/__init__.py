@@ -173,6 +173,7 @@ from cluster.messages.subscriptions import (
     ApplyChanges,
     Changed,
     ChangeSubscriptions,
+    GroupMember,
     SubscriptionChange,
     SubscriptionMessage,
 )
@@ -308,6 +309,7 @@ __all__ = [
     "FoundValid",
     "Gone",
     "GroupCopy",
+    "GroupMember",
     "GroupsEnd",
     "GroupsTaken",
     "HandSession",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.messages.base import Message
+from cluster.messages.subscriptions import GroupMember
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -65,7 +66,7 @@ class Batch(Message, frozen=True, array_like=True, tag=2, gc=False):
     payload: bytes
 
 
-class Result(Message, frozen=True, array_like=True, tag=3, gc=False):
+class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, gc=False):
     """Matcher -> EP: what one matcher found in the runs of one batch that this exit point joins.
 
     Without a hit it is sent all the same: it moves the matcher's watermark for the access point.
@@ -79,6 +80,7 @@ class Result(Message, frozen=True, array_like=True, tag=3, gc=False):
     matches:       uint32 per notification, how many of `numbers` are its own.
     numbers:       uint32 per hit, the client's number of a subscription that matches.
     lengths, payload: of the matched publications.
+    members:       the shared subscriptions among the batch's hits; None if there are none.
     """
 
     epoch: int
@@ -94,6 +96,7 @@ class Result(Message, frozen=True, array_like=True, tag=3, gc=False):
     numbers: bytes
     lengths: bytes
     payload: bytes
+    members: dict[int, GroupMember] | None = None
 
 
 class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):

@@ -10,17 +10,30 @@ import msgspec
 from cluster.messages.base import Message
 
 
-class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A client's place in a shared subscription, whose publications go to one member each.
+
+    group, name: 64-bit digests of the group's name and of the client id.
+    """
+
+    group: int
+    name: int
+    is_connected: bool
+
+
+class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """Set the filter of a subscription, or remove it.
 
     change:      the connection point's number of this change, ascending, echoed in the answer; of two changes of one
                  subscription the higher number is the newer, whichever way they came.
     normal_form: encoded; None removes.
+    member:      None unless the subscription is shared.
     """
 
     change: int
     subscription: int
     normal_form: bytes | None
+    member: GroupMember | None = None
 
 
 class ChangeSubscriptions(Message, frozen=True, array_like=True, tag=7, gc=False):

@@ -54,6 +54,9 @@ UNTIL_UNPUBLISHED = (1 << 63) - 1
 KEY_BYTES = 1024
 """How long a replacing key may be."""
 
+SHARED_POLICY = "shared("
+"""`Subscribe.policy` of a shared subscription begins with this; the name of its group and ")" follow."""
+
 INITIAL_NONE = "none"
 INITIAL_VALID = "valid"
 

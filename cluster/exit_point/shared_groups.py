@@ -1,0 +1,60 @@
+"""Shared subscriptions: of the members of a group that match a publication, one gets it.
+
+Each member has a subscription of its own at the matchers, with its own filter and permission. The exit point is the
+first to see all matches of a publication, so it chooses. It needs no state for that: matchers name the members among
+their hits.
+
+Members that are connected come first. Among them rendezvous hashing decides, so a publication that is sent again in a
+recovery goes to the same member as long as that one is there. Taking turns would need a counter that survives crashes.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from hashlib import blake2b
+
+from cluster.exit_point.matched import Found
+from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Run
+from cluster.wire.columns import UINT32, pack, unpack
+
+_MASK = (1 << 64) - 1
+
+
+def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
+    """Remove from `found` the matches of all members of a group but one. members: by subscription."""
+    sharing = {subscription >> SUBSCRIPTION_BITS for subscription in members}
+    first = 0
+    for run in runs:
+        seed = int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+        for offset in range(run.count):
+            if first + offset in found:
+                _choose(found[first + offset][1], sharing, members, _mixed(seed + run.first_sequence + offset))
+        first += run.count
+
+
+def _choose(clients: dict[int, bytes], sharing: set[int], members: Mapping[int, GroupMember], draw: int) -> None:
+    """Choose for one publication. clients: their subscriptions that match. sharing: clients that are in some group."""
+    groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
+    kept: defaultdict[int, list[int]] = defaultdict(list)
+    for client in sorted(sharing.intersection(clients)):
+        for number in unpack(UINT32, clients.pop(client)):
+            member = members.get(client << SUBSCRIPTION_BITS | number)
+            if member is None:
+                kept[client].append(number)
+            else:
+                groups[member.group].append((client, number, member))
+    for matching in groups.values():
+        *_, chosen = max((member.is_connected, _mixed(draw ^ member.name), member.name) for _, _, member in matching)
+        # A durable session that moves is at two connection points under one name, and both must get the publication.
+        for client, number, member in matching:
+            if member.name == chosen:
+                kept[client].append(number)
+    clients.update((client, pack(UINT32, numbers)) for client, numbers in kept.items())
+
+
+def _mixed(number: int) -> int:
+    """Return 64 bits of which each depends on all bits of the number (the finaliser of SplitMix64)."""
+    number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
+    number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK
+    return number ^ number >> 31
