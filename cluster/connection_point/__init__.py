@@ -43,6 +43,8 @@
     journal                what is written to the slot's file, and what waits until it is there
     durable/               one durable session: what it holds and is owed
     durable_sessions       durable sessions begin, get a connection, lose it, end
+    mqtt_sessions          what a kept MQTT session stores besides: packet identifiers, and the will
+    detached_publishers    publications in the name of a client without its connection, such as a will
     client_departure       a connection point that is to leave has its clients move first
     session_sender         ... and its durable sessions, which go to another connection point
     session_receiver       the other connection point's half of that

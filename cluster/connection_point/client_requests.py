@@ -30,7 +30,7 @@ class ClientRequests:
         is moving to another connection point, during which its subscriptions must not change."""
         parts = self._parts
         if isinstance(frame, frames.Publish):
-            return self._shared.recovering
+            return self._shared.recovering or not parts.journal.has(connection.publishes_after)
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
@@ -98,6 +98,8 @@ class ClientRequests:
                 connection.allowance -= parts.filter_judge.judge(session, frame)
             case frames.TellAgain():
                 connection.allowance -= parts.folds.tell_again(session, frame)
+            case frames.KeepIdentifiers() | frames.SetWill() | frames.PublishAgain():
+                parts.mqtt_sessions.handle(connection, session, frame)
             case frames.Pong():
                 parts.connections.pong(connection, session)
             case frames.Goodbye(end_session, expires_s):

@@ -18,6 +18,7 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Recovered
+from cluster.connection_point.mqtt_sessions import MqttSessions
 from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
 from cluster.connection_point.sessions import Sessions
@@ -47,6 +48,7 @@ class DurableSessions:
         shared: Shared,
         resident_sessions: ResidentSessions,
         sessions: Sessions,
+        mqtt_sessions: MqttSessions,
         publication_intake: PublicationIntake,
         changes: Changes,
         client_departure: ClientDeparture,
@@ -58,6 +60,7 @@ class DurableSessions:
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._sessions = sessions
+        self._mqtt_sessions = mqtt_sessions
         self._publication_intake = publication_intake
         self._changes = changes
         self._client_departure = client_departure
@@ -139,6 +142,7 @@ class DurableSessions:
             self._changes.tell_groups(session)
         if greeting is not None and durable is not None and durable.is_open and session.subscriptions.in_force:
             session.greeting = None
+            self._mqtt_sessions.greet(session, durable)
             self._sessions.welcome(session, *greeting)
             self._shared.touched[durable.number] = session
 
@@ -149,10 +153,12 @@ class DurableSessions:
         self._changes.tell_groups(session)
         self._publication_intake.end(session)
         durable.detach(self._shared.now_ms or None)  # there is no clock before the first tick
+        self._mqtt_sessions.publish_will_if_due(durable)
         self._shared.touched[durable.number] = session
 
     def end(self, session: Session) -> None:
         """End a session that its client has closed, that has expired, or that has moved to another connection point."""
+        self._mqtt_sessions.publish_will(session)
         self.discard(session)
         self._shared.out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
         self._client_departure.ended(session)
@@ -209,6 +215,12 @@ class DurableSessions:
     def told(self) -> None:
         """Take note that a recovery sends all subscriptions to the matchers, the restored ones included."""
         self._unregistered = []
+
+    def publish_wills(self) -> None:
+        """Publish the wills that are due; those from disk wait until the matchers know the restored subscriptions."""
+        if self._shared.view is not None and not self._unregistered and not self._shared.recovering:
+            for durable in self._resident_sessions:
+                self._mqtt_sessions.publish_will_if_due(durable)
 
     def expire(self) -> None:
         """End the sessions that have been without a connection for too long, and those of users that were removed."""

@@ -151,6 +151,8 @@ class ConnectionPoint:
             parts.changes.send_again()
         parts.changes.remove_left()
         parts.receive_permissions.step()
+        if parts.detached_publishers.underway:
+            parts.detached_publishers.end_acknowledged()
         self._turns.next_round()
         parts.forwarder.send_all()
         parts.session_receiver.step()
@@ -179,6 +181,7 @@ class ConnectionPoint:
             self._shared.time_us += 1000 * (now_ms - former_ms)
         if now_ms // FORGET_MS != former_ms // FORGET_MS:
             parts.initial_delivery.forget_given()
+            parts.durable_sessions.publish_wills()
             parts.publication_intake.credit.tidy()
             parts.filter_work.tidy()
             if not self._shared.recovering:

@@ -84,7 +84,7 @@ class MqttClients:
         turn: Callable[[], list[Instruction]],
     ) -> None:
         self._shared = shared
-        self._connect = connect
+        self._accept = connect
         self._take = take
         self._closed = closed
         self._turn = turn
@@ -101,10 +101,15 @@ class MqttClients:
         self._topics = KnownTopics()
         self._payloads = payload_reader(config)
         self.clients: dict[int, MqttClient] = {}
-        self.forwarded = ForwardedClients(shared, connect, take, closed)
+        self.forwarded = ForwardedClients(shared, self._connect, take, closed)
         self._touched: dict[int, MqttClient] = {}
         self._sweep = Sweep(self.clients)
         self._checked_ms = 0
+
+    def _connect(self, number: int, address: str, certificate_name: str) -> None:
+        self._accept(number, address, certificate_name)
+        if number in self._shared.connections:
+            self._shared.connections[number].is_mqtt = True
 
     # What the shell tells -----------------------------------------------------------------------------------------
 

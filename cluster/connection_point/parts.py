@@ -9,6 +9,7 @@ from cluster.connection_point.authentication import Authentication
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.connections import Connections
+from cluster.connection_point.detached_publishers import DetachedPublishers
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_judge import FilterJudge
@@ -18,6 +19,7 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.forwarder import Forwarder
 from cluster.connection_point.initial_delivery import InitialDelivery
 from cluster.connection_point.login import Login
+from cluster.connection_point.mqtt_sessions import MqttSessions
 from cluster.connection_point.notification_intake import NotificationIntake
 from cluster.connection_point.notification_writer import NotificationWriter
 from cluster.connection_point.publication_intake import PublicationIntake
@@ -57,8 +59,10 @@ class Parts:
         connections = self.connections = Connections(shared, publication_intake.tell, gone)
         departure = self.client_departure = ClientDeparture(shared, changes, validity)
         sessions = self.sessions = Sessions(shared, incarnation, publication_intake)
+        self.detached_publishers = DetachedPublishers(shared, sessions, publication_intake, validity)
+        mqtt_sessions = self.mqtt_sessions = MqttSessions(shared, journal, self.detached_publishers)
         durable_sessions = self.durable_sessions = DurableSessions(
-            shared, resident_sessions, sessions, publication_intake, changes, departure, validity, folds
+            shared, resident_sessions, sessions, mqtt_sessions, publication_intake, changes, departure, validity, folds
         )
         receive_permissions = self.receive_permissions = ReceivePermissions(
             shared, config, changes, durable_sessions, folds

@@ -14,6 +14,7 @@ are left out as doubles; if it ends with Bye, the client is told first.
 from __future__ import annotations
 
 from bisect import insort
+from collections.abc import Iterable
 from functools import partial
 
 from cluster.connection_point.books import Books
@@ -294,8 +295,12 @@ class PublicationIntake:
 
     def send_again(self) -> None:
         """Send all publications that are not acknowledged again, after a recovery."""
+        self.send_unacknowledged(self._shared.sessions.values())
+
+    def send_unacknowledged(self, sessions: Iterable[Session]) -> None:
+        """Send again what these sessions have published and is not acknowledged."""
         counts: dict[Peer, int] = {}
-        for session in self._shared.sessions.values():
+        for session in sessions:
             access_point = session.access_point
             for taken in session.publications.unacknowledged:
                 self._forwarder.publish(access_point, taken)

@@ -42,6 +42,8 @@ class Connection:
     is_renamed: the client id that counts is not the one in its Hello.
     ends_ms:    when the login ends, on the clock of Tick; None for never.
     begins_anew: an MQTT client that wants nothing of an earlier session: a durable one is to end.
+    is_mqtt:    the client speaks MQTT, here or at a connection point that forwards it.
+    publishes_after: the journal's portion that must be on disk before the next Publish is taken.
     home:       where the client's durable session lives, if that is another connection point.
     asked:      the Hello of a client whose durable session is not here; frames wait until the coordinator says where.
     waits:      the next frame has to wait: too many changes are underway, or there is a recovery.
@@ -72,6 +74,8 @@ class Connection:
     is_renamed: bool = False
     ends_ms: int | None = None
     begins_anew: bool = False
+    is_mqtt: bool = False
+    publishes_after: int = 0
     home: int | None = None
     asked: frames.Hello | None = None
     waits: bool = False

@@ -116,6 +116,7 @@ class ViewChanges:
         shared.recovering = False
         parts.subscription_intake.changed(parts.changes.outdated())
         parts.changes.send_unsent()
+        parts.detached_publishers.resume()
         parts.publication_intake.send_again()
         parts.validity.go_on()
         parts.subscription_intake.ask_for_valid()

@@ -14,6 +14,9 @@ subscription_text    the text of a subscription, which may hold a filter on the 
 connection   one client: its packets <-> the frames that a connection point knows; it uses
 link         what goes to either side, and what both have agreed on
 publishing   PUBLISH -> Publish, and acknowledgements back
+receipts     QoS 2 from the client, over the connections of a kept session
 subscribing  SUBSCRIBE -> Subscribe, and answers back
-delivering   Notify -> PUBLISH, and acknowledgements back
+delivering   Notify -> PUBLISH
+rule_results the message for what a subscription's rule tells
+exchanges    PUBLISH on its way to the client, its acknowledgements, and both over the connections of a kept session
 """

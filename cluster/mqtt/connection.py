@@ -8,13 +8,13 @@
     SUBSCRIBE, UNSUBSCRIBE    Subscribe, Unsubscribe          `subscribing.py`
     SUBACK, UNSUBACK          Done, Refused
     PUBLISH                   Notify, NotifyValid             `delivering.py`
-    PUBACK, PUBCOMP           Consumed
+    PUBACK, PUBCOMP           Consumed, Settle                `exchanges.py`
                               Ping, Pong                      answered here; the client has its own PINGREQ
     DISCONNECT                Move                            the client is to come back elsewhere
     DISCONNECT                Goodbye
 
 So limits, permissions, turns, queues and recoveries are the same for all clients. A kept session is a durable one: what
-its client has not acknowledged comes again, under other packet identifiers.
+its client has not acknowledged comes again, under the same packet identifiers.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import msgspec
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import RECEIVE_WINDOW, Delivering
 from cluster.mqtt.encoding import encode_refusal
+from cluster.mqtt.exchanges import UNDERWAY, Exchanges
 from cluster.mqtt.link import Link, Settings
 from cluster.mqtt.packets import (
     AuthPacket,
@@ -35,6 +36,7 @@ from cluster.mqtt.packets import (
     ConnectPacket,
     DisconnectPacket,
     Packet,
+    PacketType,
     PingreqPacket,
     PingrespPacket,
     Properties,
@@ -45,11 +47,13 @@ from cluster.mqtt.packets import (
     PubrelPacket,
     SubscribePacket,
     UnsubscribePacket,
+    Will,
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Publishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
+from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
 from cluster.wire.frames import (
     VERSION,
@@ -60,6 +64,7 @@ from cluster.wire.frames import (
     Goodbye,
     Held,
     Hello,
+    KeptIdentifiers,
     Move,
     Notify,
     NotifyValid,
@@ -67,6 +72,7 @@ from cluster.wire.frames import (
     Pong,
     Refused,
     ServerFrame,
+    SetWill,
     Welcome,
 )
 
@@ -75,6 +81,8 @@ BEHIND: Final = 100
 
 DELIVERIES: Final = 1 << 30
 """How often a kept session may offer a message: MQTT knows no end of it."""
+
+_NO_IDENTIFIERS: Final = KeptIdentifiers({}, {}, [])
 
 _BYES = {
     "login": Reason.BAD_USER_NAME_OR_PASSWORD,
@@ -115,6 +123,7 @@ class MqttConnection:
     keeps:    its session is to outlive the connection.
     _kept_s:  for how long, without a connection; 0 for not at all.
     _welcomed, _listed: the Welcome of a kept session, and how many of its subscriptions are still to come.
+    _identifiers: what a kept session has stored, until the client is let in.
     _waiting: packets that wait: for Welcome, or for credit.
     _heard_ms, _partial_ms: when something last came, and since when a packet is incomplete; on the clock of Tick.
     """
@@ -130,7 +139,8 @@ class MqttConnection:
         self.link = Link()
         self._publishing = Publishing(self.link, settings, payloads)
         self._subscribing = Subscribing(self.link, settings)
-        self._delivering = Delivering(self.link, self._subscribing)
+        self._exchanges = Exchanges(self.link)
+        self._delivering = Delivering(self.link, self._subscribing, self._exchanges)
         self._connect: ConnectPacket | None = None
         self._assigned = ""
         self.hello: Hello | None = None
@@ -138,6 +148,7 @@ class MqttConnection:
         self._is_in = False
         self._welcomed: Welcome | None = None
         self._listed = 0
+        self._identifiers = _NO_IDENTIFIERS
         self._waiting: deque[Packet | BrokenStream] = deque()
         self._resumed: list[tuple[int, str]] = []
         self._kept_s = 0
@@ -206,7 +217,7 @@ class MqttConnection:
         except ViolationError as violation:
             self._break(BrokenStream(violation.reason, violation.text))
         self._publishing.flush()
-        self._delivering.tell()
+        self._exchanges.tell()
 
     def _break(self, broken: BrokenStream) -> None:
         """End the connection, as the client broke the protocol."""
@@ -223,11 +234,11 @@ class MqttConnection:
         if isinstance(packet, ConnectPacket):
             self._login(packet)
         elif isinstance(packet, PubackPacket):
-            self._delivering.acknowledged(packet.packet_id)
+            self._exchanges.answered(PacketType.PUBACK, packet.packet_id, packet.reason)
         elif isinstance(packet, PubcompPacket):
-            self._delivering.completed(packet.packet_id)
+            self._exchanges.answered(PacketType.PUBCOMP, packet.packet_id, packet.reason)
         elif isinstance(packet, PubrecPacket):
-            self._delivering.received(packet.packet_id, packet.reason)
+            self._exchanges.answered(PacketType.PUBREC, packet.packet_id, packet.reason)
         elif isinstance(packet, PubrelPacket):
             self._publishing.release(packet.packet_id)
         elif isinstance(packet, SubscribePacket):
@@ -257,8 +268,8 @@ class MqttConnection:
             raise ViolationError(Reason.BAD_USER_NAME_OR_PASSWORD, "the password is not UTF-8") from None
         self._publishing.keep_will(packet.will)
         self._connect = packet
-        self._delivering.underway_max = packet.properties.receive_maximum or self._delivering.underway_max
-        self._delivering.aliases_max = packet.properties.topic_alias_maximum or 0
+        self._exchanges.underway_max = min(packet.properties.receive_maximum or UNDERWAY, RECEIVE_WINDOW)
+        self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
         # Another one for each connection: nothing that an earlier one has published is taken for a repetition.
         instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
         client_id = packet.client_id
@@ -270,7 +281,7 @@ class MqttConnection:
         self._kept_s = min(asked_s, self._settings.kept_s) if packet.version == 5 else self._settings.kept_s
         # A session that was kept is taken up even if it is to end with this connection.
         self.keeps = not packet.clean_start or asked_s > 0
-        window = min(RECEIVE_WINDOW, self._delivering.underway_max) if self.keeps else RECEIVE_WINDOW
+        window = min(RECEIVE_WINDOW, self._exchanges.underway_max) if self.keeps else RECEIVE_WINDOW
         self.hello = Hello(
             VERSION,
             link.client_id,
@@ -281,6 +292,8 @@ class MqttConnection:
             DELIVERIES if self.keeps else 0,
             user=user,
             password=password,
+            folds=True,
+            durable_folds=True,
         )
         link.to_broker.append(self.hello)
 
@@ -294,6 +307,8 @@ class MqttConnection:
             self._kept_s = min(expires_s, self._settings.kept_s)
         if packet.reason != Reason.DISCONNECT_WITH_WILL:
             self._publishing.drop_will()
+            if self.keeps:
+                self.link.to_broker.append(SetWill(None))
         self.link.is_over = True
 
     # From the connection point ------------------------------------------------------------------------------------
@@ -309,11 +324,14 @@ class MqttConnection:
         elif isinstance(frame, NotifyValid):
             self._delivering.notify_valid(frame)
         elif isinstance(frame, Done):
-            if not self._publishing.cleared(frame.request):
-                self._subscribing.done(frame.request)
+            self._publishing.done(frame.request)
+            self._subscribing.done(frame.request)
+            self._exchanges.stored(frame.request)
         elif isinstance(frame, Refused):
-            if not self._publishing.cleared(frame.request, frame.reason):
-                self._subscribing.refused(frame)
+            self._publishing.done(frame.request, frame.reason)
+            self._subscribing.refused(frame)
+        elif isinstance(frame, KeptIdentifiers):
+            self._identifiers = frame
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Welcome):
@@ -345,9 +363,6 @@ class MqttConnection:
         self._connect = msgspec.structs.replace(self._connect, password=None)
         self.hello = msgspec.structs.replace(self.hello, password="")
         present = frame.resumed and not self._connect.clean_start
-        if self.keeps:
-            self._subscribing.is_kept = True
-            self._delivering.keep()
         if present:
             for number, text in self._resumed:
                 self._subscribing.resume(number, text)
@@ -362,11 +377,22 @@ class MqttConnection:
             topic_alias_maximum=link_limits.TOPIC_ALIASES,
             maximum_packet_size=self._settings.packet_bytes,
             assigned_client_identifier=self._assigned or None,
-            shared_subscription_available=0,
             session_expiry_interval=self._kept_s if self._kept_s != asked_s else None,
         )
         if not self.link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
             self.link.is_over = True  # the client takes no packet that is long enough to let it in
+        elif self.keeps:
+            self._keep(self.hello.instance, self._connect.will, present=present)
+
+    def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
+        """Take up the packet identifiers of a kept session, and leave the will with it."""
+        kept, self._identifiers = self._identifiers if present else _NO_IDENTIFIERS, _NO_IDENTIFIERS
+        self._subscribing.is_kept = self._exchanges.is_kept = True
+        self._exchanges.resume(kept.sent, kept.gone)
+        self._publishing.receipts = Receipts(self.link, instance, kept.received)
+        delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._kept_s)
+        # Before other requests, which may have to wait.
+        self.link.to_broker.insert(0, SetWill(self._publishing.detach_will(instance), delay_s, begins_anew=not present))
 
     def _bye(self, frame: Bye) -> None:
         reason = _BYES.get(frame.code, Reason.UNSPECIFIED_ERROR)
@@ -378,8 +404,8 @@ class MqttConnection:
 
     def hold(self, full: bool) -> None:
         """Report nothing as taken while the client does not read, so that no more is sent for it."""
-        self._delivering.is_held = full
-        self._delivering.tell()
+        self._exchanges.is_held = full
+        self._exchanges.tell()
 
     # Time, and the end --------------------------------------------------------------------------------------------
 

@@ -28,6 +28,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import Reason, ViolationError
+from cluster.mqtt.receipts import Receipts
 from cluster.wire.content import Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -38,8 +39,10 @@ from cluster.wire.frames import (
     Acknowledged,
     ClientFrame,
     Publish,
+    PublishAgain,
     Unpublish,
 )
+from cluster.wire.mqtt_state import DetachedPublication
 
 _encode = msgspec.msgpack.Encoder().encode
 _length = struct.Struct("<I").pack
@@ -82,6 +85,8 @@ class Publishing:
                      the direct path. They get no answer, so they are not in _unanswered.
     _clearing:       requests underway that end a retained publication.
     _to_be_released: packet identifiers of QoS 2 for which PUBREL has not come, and whether PUBREC was sent.
+    receipts:        the same over all connections of a kept session; None for another session.
+    _repeating:      request and packet identifier of a message of an earlier connection; later packets wait for it.
     _batch:          publications that go into one frame, as they are acknowledged alike and valid for as long.
     _packed:         the publication that waits for credit. _will: the one that is published at a sudden end.
     """
@@ -99,6 +104,8 @@ class Publishing:
         self._underway_bytes = 0
         self._unlisted_upto = self._unlisted_bytes = 0
         self._to_be_released: dict[int, bool] = {}
+        self.receipts: Receipts | None = None
+        self._repeating: tuple[int, int] | None = None
         self._numbered = 0
         self._batch: list[bytes] = []
         self._batch_keys: list[str] = []
@@ -114,6 +121,8 @@ class Publishing:
 
     def publish(self, packet: PublishPacket) -> bool:
         """Publish; return False if that has to wait, and nothing was done. Raises ViolationError."""
+        if self._repeating is not None:
+            return False
         if packet.qos == 2 and packet.packet_id in self._to_be_released:
             if self._to_be_released[packet.packet_id]:
                 self._link.write(PubrecPacket(packet.packet_id))
@@ -129,11 +138,21 @@ class Publishing:
                 raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, text)
             self._packed = packet, self._pack(packet)
         data = self._packed[1]
+        receipts = self.receipts if packet.qos == 2 else None
+        if receipts is not None and (earlier := receipts.find(packet)) is not None:
+            self.flush()
+            self._repeating = self._link.new_request(), packet.packet_id
+            again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
+            self._link.to_broker.append(PublishAgain(self._repeating[0], again))
+            self._count(packet)
+            return True
         if not self._has_credit(len(data)):
             if self._link.direct is not None:
                 self._link.direct.ask_for_credit()
             return False
         self._packed = None
+        if receipts is not None:
+            receipts.add(packet, self._next)
         clearing = 0
         valid_ms, key = _validity(packet)
         if packet.retain and not packet.payload:
@@ -249,19 +268,22 @@ class Publishing:
             listed = {one.sequence for one in self._unanswered}
             self._outcomes = {sequence: told for sequence, told in self._outcomes.items() if sequence in listed}
 
-    def cleared(self, request: int, refusal: str = "") -> bool:
-        """Take the end of a request; return False if it is not one that ends a retained publication.
+    def done(self, request: int, refusal: str = "") -> None:
+        """Take the end of a request, which may be another part's. refusal: why the client may not do that, or ""."""
+        if self._repeating is not None and request == self._repeating[0]:
+            self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
+            self._repeating = None
+        elif request in self._clearing:
+            self._cleared(request, refusal)
+        elif self.receipts is not None:
+            self.receipts.stored(request)
 
-        refusal: why the client may not end it; "" if it has ended.
-        """
-        if request not in self._clearing:
-            return False
+    def _cleared(self, request: int, refusal: str) -> None:
         self._clearing.remove(request)
         if refusal:
             outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
             self._outcomes.update({one.sequence: outcome for one in self._unanswered if one.clearing == request})
         self._answer()
-        return True
 
     def _answer(self) -> None:
         while self._unanswered:
@@ -275,17 +297,27 @@ class Publishing:
                 self._numbered -= 1
                 self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
             elif one.qos == 2:
-                self._link.write(PubrecPacket(one.packet_id, reason, self._link.explained(text)))
-                if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
-                    self._to_be_released[one.packet_id] = True
-                else:
-                    del self._to_be_released[one.packet_id]
-                    self._numbered -= 1
+                self._write_pubrec(one.packet_id, reason, text)
+
+    def _write_pubrec(self, packet_id: int, reason: Reason, text: str) -> None:
+        self._link.write(PubrecPacket(packet_id, reason, self._link.explained(text)))
+        if packet_id not in self._to_be_released:
+            return  # the client has sent PUBREL without waiting for this
+        if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
+            self._to_be_released[packet_id] = True
+            return
+        del self._to_be_released[packet_id]
+        self._numbered -= 1
+        if self.receipts is not None:
+            self.receipts.remove(packet_id)
 
     def release(self, packet_id: int) -> None:
         """Take a PUBREL: the client will not send this publication again."""
         self._numbered -= self._to_be_released.pop(packet_id, None) is not None
-        self._link.write(PubcompPacket(packet_id))
+        if self.receipts is None:
+            self._link.write(PubcompPacket(packet_id))
+        else:
+            self.receipts.release(packet_id)
 
     # The will -----------------------------------------------------------------------------------------------------
 
@@ -301,6 +333,14 @@ class Publishing:
     def drop_will(self) -> None:
         """Forget the will, as the client says goodbye."""
         self._will = None
+
+    def detach_will(self, instance: int) -> DetachedPublication | None:
+        """Return the will, if there is one, for the connection point to publish later. instance: of the connection."""
+        if self._will is None:
+            return None
+        (packet, data), self._will = self._will, None
+        # Under an instance of its own: a later sequence would make a repeated QoS 2 message look like a double.
+        return DetachedPublication(instance ^ 1 << 63, 1, data, *_validity(packet))
 
     def take_will(self, next_sequence: int | None = None) -> list[ClientFrame]:
         """Return what publishes the will, if there is one. next_sequence: if the connection point has not taken

@@ -1,8 +1,9 @@
 """What one client subscribes to: SUBSCRIBE and UNSUBSCRIBE -> Subscribe and Unsubscribe, and the answers back.
 
-MQTT knows a subscription by its text, the connection point by a number that is used once. Who subscribes to the same
-text again gets what is retained once more: so a new subscription is opened, and the old one closed when the new one
-holds. In between each publication comes once, as notifications name all subscriptions that match.
+MQTT knows a subscription by its text, the connection point by a number. Most clients subscribe to the same texts again
+on each connection. That updates the subscription under its number, so what is queued for it stays [3.8.4-4]. They also
+get what is retained once more, which the connection point gives to new subscriptions only: so a second one with the
+same filter is opened for that. Each publication still comes once, as a notification names all subscriptions that match.
 
 A kept session has to find its subscriptions again, at a connection point that knows their filters alone. So the filter
 carries the client's text and options, behind an `or` that is never true.
@@ -18,6 +19,7 @@ import msgspec
 
 from cluster.errors import FilterError, FilterNotPermittedError
 from cluster.language.printer import text_of
+from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import Link, Settings
 from cluster.mqtt.packets import (
     NO_PROPERTIES,
@@ -30,7 +32,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
-from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, Refused, Subscribe, Unsubscribe
+from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"
 """What happens to a client that does not keep up: a telephone that sleeps must not hold up every sensor."""
@@ -56,7 +58,8 @@ class Held(msgspec.Struct, eq=False):
 
     number:     by which the connection point knows it. asked: what its text asks for.
     identifier: the client's own number for it, 0 for none.
-    former:     the subscription with the same text that it replaces.
+    former:     the subscription with the same text that it replaces, until the connection point has answered.
+    is_open:    None until it has answered; False if it has refused.
     since_us:   when the connection point had opened it, microseconds since 1970; 0 while it has not.
     """
 
@@ -66,6 +69,16 @@ class Held(msgspec.Struct, eq=False):
     identifier: int = 0
     former: Held | None = None
     since_us: int = 0
+    is_open: bool | None = None
+
+
+class _Carried(msgspec.Struct, array_like=True):
+    """What a kept session must know of a subscription besides its filter. where: the user properties with filters."""
+
+    options: TopicRequest
+    identifier: int
+    where: tuple[tuple[str, str], ...]
+    is_second: bool = False
 
 
 class _Answer(msgspec.Struct, eq=False):
@@ -83,6 +96,7 @@ class Subscribing:
 
     is_kept:   the session outlives the connection.
     by_number: all that notifications may name. by_text: the present ones.
+    _seconds:  by text, the number of the second subscription, which fetches what is retained.
     _asked:    by request, the answer that waits for it, the place in it, and the subscription that is to be opened.
     """
 
@@ -94,6 +108,7 @@ class Subscribing:
         self.by_number: dict[int, Held] = {}
         self.by_text: dict[str, Held] = {}
         self._asked: dict[int, tuple[_Answer, int, Held | None]] = {}
+        self._seconds: dict[str, int] = {}
         self._closing: dict[int, int] = {}
 
     @property
@@ -116,31 +131,59 @@ class Subscribing:
             if isinstance(asked, FilterError):
                 answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
                 answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
-            elif asked.group:
-                answer.reasons[-1] = Reason.SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
             else:
-                held = Held(self._next, asked, options, identifiers[0] if identifiers else 0)
-                self._open(answer, held, packet.properties.user_property)
+                where = tuple(one for one in packet.properties.user_property if one[0] == WHERE_PROPERTY)
+                self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
         self._write(answer)
 
-    def _open(self, answer: _Answer, held: Held, where: tuple[tuple[str, str], ...]) -> None:
-        """Open a subscription. where: the user properties, which may have a filter."""
-        former = self.by_text.get(held.asked.text)
-        retained = held.options.retain_handling == 0 or (held.options.retain_handling == 1 and former is None)
-        if former is not None and not retained and former.asked.filter == held.asked.filter and not self.is_kept:
-            former.options, former.identifier = held.options, held.identifier
+    def _open(self, answer: _Answer, asked: TopicSubscription, carried: _Carried) -> None:
+        """Open a subscription, or update the one with this text."""
+        options, identifier = carried.options, carried.identifier
+        former = self.by_text.get(asked.text)
+        if former is None:
+            held = self.by_text[asked.text] = Held(self._new_number(), asked, options, identifier)
+            self._request(answer, held, carried, retained=options.retain_handling < 2 and not asked.group)
             return
+        is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
+        if not is_same or not former.is_open or asked.rule:  # a rule may have ended, and then begins anew
+            held = self.by_text[asked.text] = Held(former.number, asked, options, identifier, former)
+            self._request(answer, held, carried, retained=False)
+        retained = options.retain_handling == 0 and not asked.group and not asked.rule
+        if retained or former.asked != asked:
+            self._close(self._seconds.pop(asked.text, None))
+        if retained:
+            number = self._seconds[asked.text] = self._new_number()
+            carried.is_second = True
+            self._request(answer, Held(number, asked, options, identifier), carried, retained=True)
+
+    def _new_number(self) -> int:
+        """Return a number that is not in use. They start over, as a kept session may see millions of SUBSCRIBEs."""
+        while self._next & SUBSCRIPTION_MASK in self.by_number:
+            self._next += 1
         self._next += 1
-        held.former = former
-        self.by_number[held.number] = self.by_text[held.asked.text] = held
+        return self._next - 1 & SUBSCRIPTION_MASK
+
+    def _request(self, answer: _Answer, held: Held, carried: _Carried, *, retained: bool) -> None:
+        """Ask the connection point for a subscription. retained: it begins with what is retained."""
+        asked = held.asked
+        self.by_number[held.number] = held
         request = self._link.new_request()
         answer.missing += 1
         self._asked[request] = answer, len(answer.reasons) - 1, held
-        text = text_of(held.asked.filter)
+        text = text_of(asked.filter)
         if self.is_kept:
-            text = f'({text}){_CARRIED}"{_carried(held, where)}"'
+            text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
+        if asked.rule:
+            text += f" then {asked.rule}"
+        policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
         initial = INITIAL_VALID if retained else INITIAL_NONE
-        self._link.to_broker.append(Subscribe(request, held.number, text, POLICY, initial))
+        self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial))
+
+    def given(self, number: int) -> None:
+        """Take note that a subscription has got all that is retained; a second one is of no more use then."""
+        held = self.by_number.get(number)
+        if held is not None and self._seconds.get(held.asked.text) == number:
+            self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
         """Close subscriptions. Raises ViolationError for a text that can be none."""
@@ -153,16 +196,19 @@ class Subscribing:
                     read_subscription(text, NO_PROPERTIES, where=self._settings.where)
             for held in ended:
                 del self.by_text[held.asked.text]
-                self._close(held, answer)
+                self._close(held.number, answer)
+                self._close(self._seconds.pop(held.asked.text, None), answer)
         self._write(answer)
 
-    def _close(self, held: Held, answer: _Answer | None) -> None:
+    def _close(self, number: int | None, answer: _Answer | None = None) -> None:
+        if number is None:
+            return
         request = self._link.new_request()
-        self._closing[request] = held.number
+        self._closing[request] = number
         if answer is not None:
             answer.missing += 1
             self._asked[request] = answer, 0, None
-        self._link.to_broker.append(Unsubscribe(request, held.number))
+        self._link.to_broker.append(Unsubscribe(request, number))
 
     def done(self, request: int) -> None:
         """Take the end of a request."""
@@ -171,10 +217,7 @@ class Subscribing:
             self.by_number.pop(closed, None)
         answer, _, held = self._asked.pop(request, (None, 0, None))
         if held is not None:
-            held.since_us = self._link.now_us
-        if held is not None and held.former is not None:
-            self._close(held.former, None)
-            held.former = None
+            held.since_us, held.is_open, held.former = self._link.now_us, True, None
         if answer is not None:
             answer.missing -= 1
             self._write(answer)
@@ -184,12 +227,17 @@ class Subscribing:
         answer, place, held = self._asked.pop(frame.request, (None, 0, None))
         if answer is None or held is None:
             return
-        del self.by_number[held.number]
-        if self.by_text.get(held.asked.text) is held:
-            if held.former is None:
-                del self.by_text[held.asked.text]
+        held.is_open = False
+        former, text = held.former, held.asked.text
+        while former is not None and former.is_open is False:
+            former = former.former
+        if self._seconds.get(text) == held.number:
+            del self._seconds[text], self.by_number[held.number]
+        elif self.by_text.get(text) is held:
+            if former is None:
+                del self.by_text[text], self.by_number[held.number]
             else:
-                self.by_text[held.asked.text] = held.former
+                self.by_text[text] = self.by_number[held.number] = former
         answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
         answer.explanation = answer.explanation or f"{held.asked.text}: {frame.reason}"
         answer.missing -= 1
@@ -198,25 +246,25 @@ class Subscribing:
     def resume(self, number: int, text: str) -> None:
         """Take up a subscription of a kept session. text: its filter, as it was asked for."""
         self._next = max(self._next, number + 1)
-        _, found, carried = text.rpartition(_CARRIED)
+        _, found, rest = text.rpartition(_CARRIED)
         if not found:
             return  # opened by the SDK under the same client id
         with suppress(FilterError, ViolationError, ValueError, msgspec.DecodeError):
-            options, identifier, where = _decode(b64decode(carried.strip('"')))
-            asked = read_subscription(options.topic_filter, Properties(user_property=where), where=self._settings.where)
-            held = self.by_number[number] = Held(number, asked, options, identifier)
-            former = self.by_text.get(asked.text)
-            if former is not None:
-                self._close(former, None)  # the connection ended as the new one had just been opened
-            self.by_text[asked.text] = held
+            carried = _decode(b64decode(rest[1:].partition('"')[0]))
+            properties = Properties(user_property=carried.where)
+            asked = read_subscription(carried.options.topic_filter, properties, where=self._settings.where)
+            held = self.by_number[number] = Held(number, asked, carried.options, carried.identifier, is_open=True)
+            if carried.is_second or asked.text in self.by_text:
+                self._close(self._seconds.get(asked.text))
+                self._seconds[asked.text] = number
+            else:
+                self.by_text[asked.text] = held
 
     def clear(self, numbers: Iterable[int]) -> None:
         """Close all subscriptions of a kept session, as the client begins anew."""
         for number in numbers:
             self._next = max(self._next, number + 1)
-            request = self._link.new_request()
-            self._closing[request] = number
-            self._link.to_broker.append(Unsubscribe(request, number))
+            self._close(number)
 
     def _write(self, answer: _Answer) -> None:
         """Answer the client, if all is known."""
@@ -227,10 +275,4 @@ class Subscribing:
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[TopicRequest, int, tuple[tuple[str, str], ...]]).decode
-
-
-def _carried(held: Held, where: tuple[tuple[str, str], ...]) -> str:
-    """Return what a kept session must know of a subscription besides its filter."""
-    filters = tuple((name, value) for name, value in where if name == WHERE_PROPERTY)
-    return b64encode(_encode((held.options, held.identifier, filters))).decode()
+_decode = msgspec.msgpack.Decoder(_Carried).decode

@@ -9,7 +9,7 @@ MQTT has no field for a filter on the content, and clients differ in what they l
     $where: no2 > 40           a user property of SUBSCRIBE, from MQTT 5 on; it counts for all topic filters there
 
 What one text asks for in several places must all hold. A subscription is known by its whole text: another filter makes
-another subscription.
+another subscription. One of the filters may have `then` and a rule behind it, and `$share/GROUP/` may stand before all.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.text import tree_of_text
+from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import malformed
-from cluster.mqtt.topics import check_topic_filter, filter_of_topics
+from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
 
 WHERE = "where"
 """The first level of a text that has a filter in its second one."""
@@ -46,7 +46,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     text: as the client wrote it; it is what UNSUBSCRIBE names.
     topic_filter: the topics alone. group: of a shared subscription, else "".
     echo: what stands before a publication's topic when it is delivered, "" for nothing.
-    filter: for the matchers: topics and content.
+    filter: for the matchers: topics and content. rule: what stands behind `then`, "" for none.
     """
 
     text: str
@@ -54,6 +54,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     filter: Tree
     group: str = ""
     echo: str = ""
+    rule: str = ""
 
     def is_ended_by(self, text: str) -> bool:
         """Tell whether an UNSUBSCRIBE with this text ends it. EMQX's clients leave out the filter behind a `?`."""
@@ -82,7 +83,7 @@ def read_subscription(
         written, _, rest = asked[len(where) + 1 :].partition("/")
         if not rest:
             raise FilterError(f"{where}/FILTER/TOPICS has no topics (a / inside the filter is written %2F)")
-        conditions.append(tree_of_text(_decoded(written), limits))
+        conditions.append(_filter_and_rule(_decoded(written), limits))
         echo, asked = f"{where}/{written}/", rest
     if behind_topics and "?" in asked:
         asked, _, behind = asked.partition("?")
@@ -92,9 +93,35 @@ def read_subscription(
     check_topic_filter(asked)
     for name, value in properties.user_property:
         if name == WHERE_PROPERTY:
-            conditions.append(tree_of_text(value, limits))
-    joined = tree.all_of([filter_of_topics(asked), *conditions])
-    return TopicSubscription(text, asked, joined, group, echo)
+            conditions.append(_filter_and_rule(value, limits))
+    rules = [rule for _, rule in conditions if rule]
+    _check_combination(asked, group, rules)
+    joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _ in conditions)])
+    return TopicSubscription(text, asked, joined, group, echo, "".join(rules))
+
+
+def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
+    """Return the filter and the text of its rule, which the connection point reads; "" without one."""
+    condition, begin = filter_and_rule(text, limits)
+    rule = "" if begin is None else text[begin:].strip()
+    if begin is not None and not rule:
+        raise FilterError("a rule is missing behind 'then'", position=begin)
+    return condition, rule
+
+
+def _check_combination(topic_filter: str, group: str, rules: list[str]) -> None:
+    """Refuse a subscription that would give wrong results. Raises FilterError."""
+    if len(rules) > 1:
+        raise FilterError("a subscription has one rule behind 'then', not several")
+    if rules and group:
+        raise FilterError("a shared subscription can't have a rule, as each member gets only some of the readings")
+    if (rules or group) and topic_filter.startswith(SYSTEM_TOPICS):
+        raise FilterError("a subscription to $SYS can't be shared or have a rule")
+    if rules and not has_exact_filter(topic_filter):
+        raise FilterError(
+            f"a rule on {topic_filter} would also see other topics: write + for each level in place of #,"
+            " or kittiwake/# for publications without a topic"
+        )
 
 
 def _shared(text: str) -> tuple[str, str]:
@@ -120,17 +147,16 @@ def _decoded(written: str) -> str:
     return _ENCODED.sub(lambda found: chr(int(found[1], 16)), written)
 
 
-def _behind_topics(text: str, limits: FilterLimits) -> Tree:
+def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str]:
     """Return the filter behind a `?`: one of ours, or else one of EMQX."""
     try:
-        return tree_of_text(text, limits)
+        return _filter_and_rule(text, limits)
     except FilterError as error:
         clauses = [_OPERATOR.split(clause) for clause in text.split("&")] if error.limit is None else []
         if not clauses or any(len(parts) != 3 or not parts[0].strip() or not parts[2].strip() for parts in clauses):
             raise
-        return tree.all_of(
-            [_emqx_condition(name.strip(), operator, value.strip()) for name, operator, value in clauses]
-        )
+        conditions = [_emqx_condition(name.strip(), operator, value.strip()) for name, operator, value in clauses]
+        return tree.all_of(conditions), ""
 
 
 def _emqx_condition(name: str, operator: str, value: str) -> Tree:

@@ -27,6 +27,9 @@ from cluster.mqtt.reasons import ViolationError, malformed
 _LIKE = re.compile(r"[%_\\]")
 """What means something in a pattern of `like`."""
 
+SYSTEM_TOPICS = "$SYS/"
+"""Before the topics on which the broker tells its own figures."""
+
 OWN_TOPIC = "kittiwake/"
 """Before a client's id: the topic of what it publishes without one."""
 
@@ -89,6 +92,14 @@ def filter_of_topics(topic_filter: str) -> Tree:
     if not finds_own:
         return condition
     return tree.any_of([condition, tree.Not(tree.kind_test("topic", "string"))])
+
+
+def has_exact_filter(topic_filter: str) -> bool:
+    """Tell whether `filter_of_topics` holds for no topic that the topic filter does not match."""
+    if topic_filter.startswith(OWN_TOPIC):
+        return topic_filter == OWN_TOPIC + "#"
+    _, _, behind_plus = topic_filter.partition("+")
+    return not topic_filter.endswith("#") or all(level in ("+", "#") for level in behind_plus.split("/")[1:])
 
 
 def _condition(levels: list[str]) -> Tree:

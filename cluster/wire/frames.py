@@ -39,6 +39,8 @@ from typing import Any
 
 import msgspec
 
+from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage, SentMessage
+
 VERSION = 1
 
 ACKNOWLEDGE_NONE = 0
@@ -490,6 +492,40 @@ class Judged(Frame, frozen=True, array_like=True, tag=76, gc=False):
     misfits: list[tuple[str, int, int, list[str], list[str], str]]
 
 
+# Between an MQTT connection and the home of its kept session; other clients may not send them -------------
+
+
+class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
+    """Store these packet identifiers; None frees one. Done comes when that is on disk, unless `request` is 0."""
+
+    request: int
+    sent: dict[int, SentMessage | None] = {}
+    received: dict[int, ReceivedMessage | None] = {}
+
+
+class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
+    """Replace the session's will. begins_anew: first publish the former one, and free all packet identifiers."""
+
+    will: DetachedPublication | None
+    delay_s: int = 0
+    begins_anew: bool = False
+
+
+class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
+    """Repeat a publication of an earlier connection. Done comes when it is acknowledged, or Refused."""
+
+    request: int
+    publication: DetachedPublication
+
+
+class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
+    """Before Welcome: the packet identifiers in use. gone: positions in `sent` that the session has no more."""
+
+    sent: dict[int, SentMessage]
+    received: dict[int, ReceivedMessage]
+    gone: list[int]
+
+
 ClientFrame = (
     Hello
     | Publish
@@ -502,11 +538,26 @@ ClientFrame = (
     | Settle
     | Unpublish
     | SetAside
+    | KeepIdentifiers
+    | SetWill
+    | PublishAgain
     | Judge
     | TellAgain
 )
 ServerFrame = (
-    Welcome | Acknowledged | Done | Refused | Notify | NotifyValid | Dropped | Ping | Bye | Move | Held | Judged
+    Welcome
+    | Acknowledged
+    | Done
+    | Refused
+    | Notify
+    | NotifyValid
+    | Dropped
+    | Ping
+    | Bye
+    | Move
+    | Held
+    | KeptIdentifiers
+    | Judged
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

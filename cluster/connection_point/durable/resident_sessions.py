@@ -5,6 +5,8 @@ Sessions that are about to move here are kept apart, and `find` does not return 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedRoom
 from cluster.connection_point.journal import EndSession, Journal, Recovered
@@ -24,6 +26,9 @@ class ResidentSessions:
 
     def __len__(self) -> int:
         return len(self._sessions)
+
+    def __iter__(self) -> Iterator[DurableSession]:
+        return iter(self._sessions.values())
 
     @property
     def client_ids(self) -> list[str]:

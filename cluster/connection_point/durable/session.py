@@ -51,6 +51,7 @@ from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
+from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
@@ -104,6 +105,8 @@ class DurableSession:
         """What its user could receive while its rules made their state; None if it has had no rule."""
         self.is_known_here = True
         """False while the coordinator has not confirmed that this is the home of a session that has moved here."""
+        self.mqtt: MqttState | None = None
+        """Packet identifiers and will, if an MQTT client has used the session (`mqtt_sessions.py`)."""
         self.instance = 0
         self.expires_s = config.expires_s
         self._expires_s_max = config.expires_s_max
@@ -137,6 +140,7 @@ class DurableSession:
         session._settlement.max_deliver = state.max_deliver
         session.name = state.name or saved.session
         session.is_owned, session.receives = state.owned, state.receives
+        session.mqtt = state.mqtt
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
         session.frozen = state.frozen_to is not None
         if state.moved:
@@ -192,6 +196,10 @@ class DurableSession:
     def held_bytes(self) -> int:
         """What these cost to keep."""
         return self._queue.bytes + self._shelf.bytes
+
+    def owes(self, position: int) -> bool:
+        """Tell whether the notification at this position is in the queue."""
+        return position in self._queue.entries
 
     def take_counts(self) -> tuple[int, int]:
         """Return how many were removed for want of room, and how many went to the dead letters, since last asked."""
@@ -509,6 +517,7 @@ class DurableSession:
         self.instance, self.expires_s = state.instance, state.expires_s
         self._settlement.max_deliver = state.max_deliver
         self.name, self.receives = state.name, state.receives
+        self.mqtt = state.mqtt
         self.is_owned = self.is_owned or state.owned
         self._losses.untold = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
@@ -606,6 +615,7 @@ class DurableSession:
             self._unread.parted,
             self.is_owned,
             self.receives,
+            mqtt=self.mqtt,
         )
 
     def on_disk(self, receipt: Any) -> None:

@@ -6,6 +6,7 @@ import msgspec
 
 from cluster.connection_point.durable.losses import Untold
 from cluster.connection_point.durable.places import Given, Placed
+from cluster.wire.mqtt_state import MqttState
 
 
 class SavedState(msgspec.Struct, array_like=True):
@@ -21,6 +22,7 @@ class SavedState(msgspec.Struct, array_like=True):
     aside:   subscriptions that are set aside (`shelf.py`). parted: there were some at some time, so that after a crash
              a notification may be on disk both in the queue and on the shelf.
     owned:   see DurableSession.is_owned. receives: see DurableSession.receives.
+    mqtt:    packet identifiers and will of an MQTT client.
     """
 
     client_id: str
@@ -42,6 +44,7 @@ class SavedState(msgspec.Struct, array_like=True):
     parted: bool = False
     owned: bool = False
     receives: str | None = None
+    mqtt: MqttState | None = None
 
     @property
     def sent(self) -> int:

@@ -133,7 +133,6 @@ def test_filters_on_the_content() -> None:
         chosen = await Device().connect(one, "chosen")
         await chosen.subscribe("air/#", properties=Properties(user_property=(("$where", "no2 > 40"),)))
         assert await chosen.subscribe("where/no2 >/air/#") == (Reason.TOPIC_FILTER_INVALID,)
-        assert await chosen.subscribe("$share/team/air/#") == (Reason.SHARED_SUBSCRIPTIONS_NOT_SUPPORTED,)
         sensor = await Device().connect(one, "sensor")
         for no2 in (30, 45, 60):
             sensor.send(PublishPacket("air/28", b'{"no2": %d}' % no2))

@@ -1,0 +1,98 @@
+"""Publishes in the name of a client, without its connection: a will, or a message of an earlier connection.
+
+Each such publication gets a session of its own, which has no connection and lasts until it is acknowledged.
+So permissions, replacing keys and recoveries treat it like any other.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from cluster.connection_point.publication_intake import PublicationIntake
+from cluster.connection_point.records import ClientPublications, Session
+from cluster.connection_point.sessions import Sessions
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.valid.validity import Validity
+from cluster.messages import ACCESS_POINT, Peer, client_key
+from cluster.users.permission import Permission
+from cluster.view.routing import access_point_of
+from cluster.wire import columns
+from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
+from cluster.wire.mqtt_state import DetachedPublication
+
+NO_CONNECTION = 1 << 62
+"""A number that no connection has, for a request whose answer goes to nobody."""
+
+
+class DetachedPublishers:
+    """The publications that wait for the end of a recovery, and those that wait for their acknowledgement."""
+
+    def __init__(self, shared: Shared, sessions: Sessions, intake: PublicationIntake, validity: Validity) -> None:
+        self._shared = shared
+        self._sessions = sessions
+        self._intake = intake
+        self._validity = validity
+        self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
+        self.underway: list[tuple[Session, Callable[[], None] | None]] = []
+
+    def publish(
+        self,
+        client: Session,
+        permission: Permission,
+        publication: DetachedPublication,
+        done: Callable[[], None] | None = None,
+    ) -> None:
+        """Publish in the name of a session's client. done: called when the publication is acknowledged."""
+        number = self._sessions.number()
+        key = client_key(self._shared.slot, number)
+        session = Session(
+            None,
+            client.client_id,
+            key,
+            publication.instance,
+            client.access_point,
+            self._sessions.outbox(1),
+            permission=permission,
+            publications=ClientPublications(key, told_window=1),
+        )
+        self._intake.begin(number, session)
+        self._waiting.append((session, publication, done))
+        if not self._shared.recovering:
+            self._send_waiting()
+
+    def _send_waiting(self) -> None:
+        while self._waiting:
+            session, publication, done = self._waiting.popleft()
+            valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
+            if key and not valid_ms:
+                permits = None if session.permission.unrestricted_publish else session.permission.may_replace
+                self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
+            lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
+            frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
+            self._intake.publish(session, frame, self._shared.time_us)
+            self.underway.append((session, done))
+
+    def resume(self) -> None:
+        """Send what is not acknowledged and what has waited, as a recovery has ended."""
+        view = self._shared.view
+        assert view is not None, "a recovery without a view"
+        underway = [session for session, _ in self.underway]
+        for session in (*underway, *(session for session, _, _ in self._waiting)):
+            # By the same access point as the client's own publications, which must not overtake it.
+            client = self._shared.by_client_id.get(session.client_id, session)
+            session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
+        self._intake.send_unacknowledged(underway)
+        self._send_waiting()
+
+    def end_acknowledged(self) -> None:
+        """End the sessions whose publications are acknowledged."""
+        underway, self.underway = self.underway, []
+        for session, done in underway:
+            if session.publications.unacknowledged:
+                self.underway.append((session, done))
+                continue
+            self._intake.forget(session)
+            self._intake.end(session)
+            if done is not None:
+                done()
