@@ -1,0 +1,160 @@
+"""Minimal clients of MQTT 3.1.1, NATS and STOMP for `bench.devices`.
+
+Ten thousand of them share a process, and the processor with the broker; a client library would cost more than it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any
+
+TOPIC = "devices"
+CONNECT, CONNACK, PUBLISH, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x82, 0x90
+
+
+class DeviceClient(asyncio.Protocol, ABC):
+    """One connection. take: called with the payloads that arrive. qos: of its publications, with MQTT.
+
+    FILTERS: whether the broker applies a condition on the content; else subscribers get everything.
+    """
+
+    FILTERS = False
+
+    def __init__(self, name: str, qos: int = 0, take: Callable[[list[bytes]], None] | None = None) -> None:
+        self.name = name
+        self.qos = qos
+        self.transport: Any = None
+        self._take = take
+        self._answered = asyncio.Event()
+        self._rest = b""
+
+    async def connect(self, port: int) -> None:
+        """Connect to a port of loopback, and log in."""
+        self.transport, _ = await asyncio.get_running_loop().create_connection(lambda: self, "127.0.0.1", port)
+        await self.request(self.login())
+
+    async def request(self, data: bytes) -> None:
+        """Send a login or a subscription, and wait until the broker has accepted it. Raises TimeoutError."""
+        self._answered.clear()
+        self.transport.write(data)
+        await asyncio.wait_for(self._answered.wait(), 60)
+
+    def data_received(self, data: bytes) -> None:
+        """Hand on the payloads of complete messages."""
+        payloads, self._rest = self._cut(self._rest + data)
+        if payloads and self._take is not None:
+            self._take(payloads)
+
+    @abstractmethod
+    def login(self) -> bytes:
+        """Return the first message."""
+
+    @abstractmethod
+    def subscription(self, condition: str) -> bytes:
+        """Return the request for the readings of all devices. condition: on their content; "" for none."""
+
+    @abstractmethod
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        """Return the message that publishes a payload, which has this value."""
+
+    @abstractmethod
+    def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
+        """Return the payloads of the complete messages, and the rest; take note of answers."""
+
+
+def _packet(kind: int, body: bytes) -> bytes:
+    """Return an MQTT packet of less than 16 kB."""
+    size = len(body)
+    return bytes((kind, size) if size < 128 else (kind, size & 127 | 128, size >> 7)) + body
+
+
+def _text(value: str) -> bytes:
+    return struct.pack(">H", len(value)) + value.encode()
+
+
+class MosquittoClient(DeviceClient):
+    """MQTT 3.1.1, with a clean session."""
+
+    def login(self) -> bytes:
+        self._head = _text(f"{TOPIC}/{self.name}") + (b"\0\1" if self.qos else b"")
+        return _packet(CONNECT, _text("MQTT") + bytes([4, 2, 0, 0]) + _text(self.name))
+
+    def subscription(self, condition: str) -> bytes:
+        where = f"where/{condition}/" if condition and self.FILTERS else ""
+        return _packet(SUBSCRIBE, b"\0\1" + _text(f"{where}{TOPIC}/#") + b"\0")
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        return _packet(PUBLISH | self.qos << 1, self._head + payload)
+
+    def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
+        payloads = []
+        at, end = 0, len(data)
+        while end - at > 2:
+            size, begin = data[at + 1], at + 2
+            if size & 128:
+                size, begin = size & 127 | data[begin] << 7, begin + 1
+            if end < begin + size:
+                break
+            if data[at] == PUBLISH:
+                payloads.append(data[begin + 2 + data[begin + 1] : begin + size])
+            elif data[at] in (CONNACK, SUBACK) and data[begin + size - 1] == 0:
+                self._answered.set()
+            at = begin + size
+        return payloads, data[at:]
+
+
+class KittiwakeClient(MosquittoClient):
+    """MQTT 3.1.1, with the condition in front of the topics."""
+
+    FILTERS = True
+
+
+class NatsClient(DeviceClient):
+    """Core NATS. A PING behind a request shows when that is done."""
+
+    def login(self) -> bytes:
+        return b'CONNECT {"verbose": false}\r\nPING\r\n'
+
+    def subscription(self, condition: str) -> bytes:
+        return f"SUB {TOPIC}.> 1\r\nPING\r\n".encode()
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        return f"PUB {TOPIC}.{self.name} {len(payload)}\r\n".encode() + payload + b"\r\n"
+
+    def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
+        *lines, rest = data.split(b"\r\n")
+        if b"PONG" in lines:
+            self._answered.set()
+        if b"PING" in lines:
+            self.transport.write(b"PONG\r\n")
+        return [line for line in lines if line.startswith(b"{")], rest
+
+
+class ActiveMqClient(DeviceClient):
+    """STOMP, with the condition as a selector. Selectors see headers alone, so a device repeats its value in one."""
+
+    FILTERS = True
+
+    def login(self) -> bytes:
+        return b"CONNECT\n\n\0"
+
+    def subscription(self, condition: str) -> bytes:
+        selector = f"selector:{condition}\n" if condition else ""
+        return f"SUBSCRIBE\ndestination:/topic/{TOPIC}\n{selector}receipt:1\n\n\0".encode()
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        return f"SEND\ndestination:/topic/{TOPIC}\nno2:{no2}\n\n".encode() + payload + b"\0"
+
+    def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
+        *frames, rest = data.split(b"\0")
+        payloads = []
+        for frame in frames:
+            head, _, body = frame.lstrip().partition(b"\n\n")
+            if head.startswith(b"MESSAGE"):
+                payloads.append(body)
+            elif head.startswith((b"CONNECTED", b"RECEIPT")):
+                self._answered.set()
+        return payloads, rest
