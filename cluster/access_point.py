@@ -29,6 +29,7 @@ it sends that again.
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import accumulate
 
 from cluster.config import Config
 from cluster.messages import (
@@ -63,6 +64,7 @@ from cluster.messages import (
     Relay,
     Renew,
     Retire,
+    Run,
     Send,
     Settled,
     SubscriptionChange,
@@ -211,20 +213,28 @@ class AccessPoint:
             runs = [run for message in gathered for run in message.runs]
             lengths = b"".join([message.lengths for message in gathered])
             payload = b"".join([message.payload for message in gathered])
-        exit_points = []
-        exit_sequences = []
-        for run in runs:
-            exit_point = exit_point_of(view.exit_points, run.publisher)
-            sequence = self._exit_sequences[view.epoch, exit_point]
-            self._exit_sequences[view.epoch, exit_point] = sequence + run.count
-            exit_points.append(exit_point)
-            exit_sequences.append(sequence)
+        exit_points, exit_sequences = self._number(view, runs)
         expect = list(view.matchers)
         batch = Batch(view.epoch, expect, self._sequence, runs, exit_points, exit_sequences, lengths, payload)
         self._sequence += count
         self.counters["publications"] += count
         self.counters["batches"] += 1
         self._out.append(Broadcast(view.peers(MATCHER), batch))
+
+    def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
+        """Return each run's exit point, and the sequence of its first publication there."""
+        if len(view.exit_points) == 1:
+            key = view.epoch, view.exit_points[0]
+            sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
+            self._exit_sequences[key] = sequences.pop()
+            return [key[1]] * len(runs), sequences
+        exit_points = [exit_point_of(view.exit_points, run.publisher) for run in runs]
+        sequences = []
+        for run, exit_point in zip(runs, exit_points, strict=True):
+            sequence = self._exit_sequences[view.epoch, exit_point]
+            self._exit_sequences[view.epoch, exit_point] = sequence + run.count
+            sequences.append(sequence)
+        return exit_points, sequences
 
     # Subscriptions -----------------------------------------------------------------------------------------------
 

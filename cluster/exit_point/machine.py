@@ -268,7 +268,8 @@ class ExitPoint:
                 self.counters["duplicates"] += doubles
             skips.append(doubles)
             last = run.first_sequence + run.count - 1
-            publisher.released = max(publisher.released, last)
+            if doubles < run.count:
+                publisher.released = last
             pending = Pending(0, run.client, last, [], outcome=(0, 0, doubles))
             if results[0].rejected or (doubles and publisher.refused):
                 found_broken = [

@@ -59,6 +59,12 @@ def merge(answers: Sequence[HitColumns]) -> Found:
             cut(answer.payload, unpack(UINT32, answer.lengths)),
             strict=True,
         ):
+            if count == 1 and place not in merged:
+                # Most publications: as below, without a loop over one client.
+                stop = number + 4 * matches[at]
+                merged[place] = payload, {clients[at]: answer.numbers[number:stop]}
+                at, number = at + 1, stop
+                continue
             entry = merged.setdefault(place, (payload, {}))
             own = entry[1]
             for client, size in zip(clients[at : at + count], matches[at : at + count], strict=True):

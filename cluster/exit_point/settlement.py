@@ -67,6 +67,11 @@ class Settlement:
 
         Returns whether the publisher has moved to another exit point and is owed nothing here any more.
         """
+        if len(publisher.pending) == 1 and not publisher.pending[0].waits:
+            # A device's single run: as below, with nothing to add up.
+            done = publisher.pending.popleft()
+            self._tell(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
+            return publisher.follower is not None
         told: Pending | None = None
         runs = 0
         rejected: list[tuple[int, str]] = []

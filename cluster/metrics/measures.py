@@ -120,7 +120,7 @@ class Measures:
             return
         # How many notifications are of each run's publications.
         counts = np.bincount(columns.u32(message.run)[columns.u32(message.publication)], minlength=len(runs))
-        ages = [max(now_us - time_us, 0) for time_us in map(itemgetter(2), runs)]
+        ages = [now_us - time_us if time_us < now_us else 0 for time_us in map(itemgetter(2), runs)]
         self._delay.add_all(ages, counts.tolist())
 
     def due(self, now_ms: int) -> bool:

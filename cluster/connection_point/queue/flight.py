@@ -6,8 +6,6 @@ bytes; one notification may go over the limit of bytes.
 
 from __future__ import annotations
 
-from collections import deque
-
 
 class Flight:
     """What is in flight to one client.
@@ -21,7 +19,7 @@ class Flight:
         self._limit_bytes = limit_bytes
         self.sent = 0
         self.consumed = 0
-        self._portions: deque[tuple[int, int]] = deque()
+        self._portions: list[tuple[int, int]] = []  # an empty deque would take 760 bytes of each connection
         self._bytes = 0
 
     @property
@@ -42,6 +40,11 @@ class Flight:
         if not self.consumed <= count <= self.sent:
             return False
         self.consumed = count
-        while self._portions and self._portions[0][0] <= count:
-            self._bytes -= self._portions.popleft()[1]
+        done = 0
+        for upto, size in self._portions:
+            if upto > count:
+                break
+            self._bytes -= size
+            done += 1
+        del self._portions[:done]
         return True

@@ -22,6 +22,8 @@ FRAMES = 4096
 """Publish frames, over all publishers; and as many publications that were rejected."""
 CHUNK_BYTES = 420
 """What a chunk costs beyond its columns, about: nine objects and the tuple that holds them."""
+RUN_BYTES = 200
+"""What each further run of a chunk costs, about. Every reading of a device is a run."""
 
 Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """runs, run, sequence, matches and numbers, as of a chunk."""
@@ -77,7 +79,7 @@ class Recent:
         for chunk in chunks:
             run, numbers = chunk.run, chunk.numbers
             before += len(run) >> 2
-            size = CHUNK_BYTES + 4 * len(run) + len(numbers)
+            size = CHUNK_BYTES + RUN_BYTES * (len(chunk.runs) - 1) + 4 * len(run) + len(numbers)
             self._sent_bytes += size
             keep((session, before, "", size, chunk.runs, run, chunk.sequence, chunk.matches, numbers))
         while self._sent_bytes > self._limit:
@@ -85,7 +87,7 @@ class Recent:
 
     def dropped(self, session: int, reason: str, chunk: Chunk) -> None:
         """Remember notifications that were dropped, and why."""
-        size = CHUNK_BYTES + 4 * len(chunk.run) + len(chunk.numbers)
+        size = CHUNK_BYTES + RUN_BYTES * (len(chunk.runs) - 1) + 4 * len(chunk.run) + len(chunk.numbers)
         self._dropped.append((session, 0, reason, size, *columns_of(chunk)))
         self._dropped_bytes += size
         while self._dropped_bytes > self._limit:
