@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from actors.web import guard
+from actors.web import guard, history
 from actors.web.site import Site
 
 BODY_BYTES = 64 << 10
@@ -20,6 +20,7 @@ def make_app(site: Site) -> web.Application:
     """Return the application with all its paths. Parts keep their background tasks in `app.cleanup_ctx`."""
     app = web.Application(client_max_size=BODY_BYTES)
     guard.install(app, site.config.web)
+    history.install(app, site)
     app.router.add_get("/{digest:[0-9a-f]{12}}/{name:.+}", site.files.asset)
     return app
 

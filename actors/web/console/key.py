@@ -1,0 +1,29 @@
+"""The key that opens the console: a file beside `run.json` that only the cluster's owner can read."""
+
+from __future__ import annotations
+
+import os
+import secrets
+
+from cluster.config import Config
+
+KEY_FILE = "console.key"
+
+
+def new_key(config: Config) -> str:
+    """Write a random key in place of the former one, and return it. Raises OSError."""
+    key = secrets.token_urlsafe(18)
+    config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    temporary = config.directory / f"{KEY_FILE}.new"
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="ascii") as file:
+        file.write(f"{key}\n")
+    temporary.replace(config.directory / KEY_FILE)
+    return key
+
+
+def read_key(config: Config) -> str | None:
+    """Return the key in force; None if there is none."""
+    try:
+        return (config.directory / KEY_FILE).read_text(encoding="ascii").strip() or None
+    except (OSError, UnicodeError):
+        return None

@@ -1,0 +1,212 @@
+"""Fills the history's index from the matched output, and answers from it.
+
+The output's files know no permissions, so only what the page's user may receive is taken in. Each permission has an
+index file of its own. A narrower one therefore shows nothing that a wider one let in, and a change that is undone
+loses no hours that the output has forgotten meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import sqlite3
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from actors.web.history.index import HistoryIndex, NewReadings, OutputPosition, prepare, transaction
+from actors.web.history.thinning import Chart, chart_of
+from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
+from actors.web.users import KnownUsers
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.readings.reading import Reading, ReadingColumns, readings_of
+from cluster.users.permission import Permission
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from cluster.output.reader import Log
+
+T = TypeVar("T")
+log = logging.getLogger("kittiwake")
+
+FOLDER: Final = "history"
+LOOK_S = 1.0
+STEP_ROWS = 50_000
+"""Rows of one slot that are read before the other slots have their turn."""
+RECENT_MAX: Final = 300
+"""Readings of one station that `recent` returns before it takes hourly means: a day of one every five minutes."""
+STATION_CHARACTERS: Final = 256
+VALUE_MAX: Final = 1e300
+"""Sums of larger values would overflow."""
+EARLIEST_S: Final = -5_364_662_400
+"""The year 1800."""
+
+_COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
+_DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+class History:
+    """The history of these quantities. filling: whether much of the output is still to be read."""
+
+    def __init__(self, config: Config, quantities: Collection[str]) -> None:
+        self.quantities = frozenset(quantities)
+        self.zone = ZoneInfo(config.web.readings.timezone)
+        self.filling = True
+        self._config = config
+        self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
+        self._users = KnownUsers(config)
+        self._prepared: Path | None = None
+        self._reader = ThreadPoolExecutor(1, "history")
+        self._warning = ""
+
+    # Answering ---------------------------------------------------------------------------------------------------
+
+    async def chart(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> Chart:
+        """Return a station's readings of so many days; see `chart_of`. Raises sqlite3.Error."""
+        chart = await self._read(lambda index: chart_of(index, station, quantity, days, until_ms, self.zone))
+        return chart or Chart(0, [])
+
+    async def latest(self, quantity: str) -> list[Reading]:
+        """Return the newest reading of each station."""
+        return await self.recent(quantity, 0)
+
+    async def recent(self, quantity: str, seconds: float) -> list[Reading]:
+        """Return each station's last readings, see `HistoryIndex.recent`; none if the index cannot be read."""
+        try:
+            return await self._read(lambda index: index.recent(quantity, round(seconds * 1000) or 1, RECENT_MAX)) or []
+        except sqlite3.Error as error:
+            self._warn(f"cannot be read: {error}")
+            return []
+
+    async def _read(self, query: Callable[[HistoryIndex], T]) -> T | None:
+        permission = await self._permission()
+        if permission is None or not (path := self._path(permission)).exists():
+            return None
+        return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query)
+
+    async def _permission(self) -> Permission | None:
+        """Return what visitors may see; None if there is no output, or the page's user is missing or disabled."""
+        if self._config.output.path is None:
+            return None
+        return (await self._users.gate()).permission(self._config.web.user)
+
+    def _path(self, permission: Permission) -> Path:
+        names = self._columns
+        terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
+        return self._config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
+
+    # Filling -----------------------------------------------------------------------------------------------------
+
+    async def follow(self) -> None:
+        """Keep the index up to date until cancelled. A failure is logged once, and tried again."""
+        while True:
+            try:
+                await self.catch_up()
+            except (KittiwakeError, OSError, sqlite3.Error) as error:
+                self._warn(f"is not up to date: {error}")
+            await asyncio.sleep(LOOK_S)
+
+    async def catch_up(self) -> None:
+        """Add all that the output has committed. Raises: OutputError, OSError, sqlite3.Error."""
+        while (permission := await self._permission()) is not None:
+            output = await asyncio.to_thread(open_output, self._config)
+            path = self._path(permission)
+            try:
+                if output is None or not await self._step(output, path, permission):
+                    break
+            except sqlite3.DatabaseError as error:
+                if error.sqlite_errorcode & 0xFF not in _DAMAGED:
+                    raise
+                self._warn(f"is damaged and is filled anew; its file is kept as {path.replace(f'{path}.damaged')}")
+            self.filling = True
+        self.filling = False
+
+    def close(self) -> None:
+        """End the thread that answers."""
+        self._reader.shutdown(cancel_futures=True)
+
+    async def _step(self, output: Log, path: Path, permission: Permission) -> bool:
+        """Add the next rows of each slot; return whether there are more."""
+        if path != self._prepared or not path.exists():
+            # On the reader's thread, so that no query meets a file without tables.
+            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self.quantities)
+            self._prepared = path
+        positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
+        more = False
+        for slot, there in output.slots().items():
+            first = max(_resume_at(output, slot, positions.get(slot)), there.first)
+            offsets = range(first, min(first + STEP_ROWS, there.next))
+            if offsets:
+                await self._add(output, slot, offsets, path, permission)
+            more |= offsets.stop < there.next
+        return more
+
+    async def _add(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
+        segments = output.segments(slot, offsets.start, offsets.stop)
+        position = OutputPosition(offsets.stop, max((one.time_last_us for one in segments), default=0))
+        found: defaultdict[tuple[str, str], NewReadings] = defaultdict(NewReadings)
+        async for table in tables_of(output, slot, offsets, _COLUMNS):
+            if _has_number(table, self.quantities):
+                await self._gather(table, permission, found)
+
+        def save() -> int:
+            with transaction(path, writes=True) as index:
+                left_out = index.add(found, self._config.web.history.raw_days)
+                index.advance(slot, position)
+            return left_out
+
+        if await asyncio.to_thread(save):
+            self._warn("has as many stations as it can hold; further ones have no charts")
+
+    async def _gather(
+        self, table: pa.Table, permission: Permission, found: defaultdict[tuple[str, str], NewReadings]
+    ) -> None:
+        """Put the table's readings that visitors may see into `found`, by station and quantity."""
+        accepted, published = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
+        rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, published, strict=True)
+        async for attributes, publisher, accepted_us, published_us in in_turns(rows):
+            if publisher.startswith("condition/"):
+                continue  # the result of a defined condition, which repeats a reading or sums readings up
+            if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
+                continue
+            for reading in readings_of(attributes, self._columns, accepted_us / 1e6, published_us / 1e6 or None):
+                station, quantity, value, time_s, latitude, longitude = reading
+                if station is None or quantity not in self.quantities:
+                    continue
+                if len(station) <= STATION_CHARACTERS and abs(value) <= VALUE_MAX and time_s >= EARLIEST_S:
+                    new = found[station, quantity]
+                    new.values[round(time_s * 1000)] = value
+                    if latitude is not None and longitude is not None:
+                        new.place = (latitude, longitude)
+
+    def _warn(self, text: str) -> None:
+        if text != self._warning:
+            self._warning = text
+            log.warning("the web page's history %s", text)
+
+
+def _run(path: Path, query: Callable[[HistoryIndex], T]) -> T:
+    with transaction(path) as index:
+        return query(index)
+
+
+def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
+    """Return the offset at which to go on: 0 if the output was deleted and has begun anew since the position."""
+    if position is None or position.next > output.manifest(slot).next:
+        return 0
+    read_last = output.segments(slot, position.next - 1, position.next)
+    return 0 if read_last and all(one.time_first_us > position.accepted_us for one in read_last) else position.next
+
+
+def _has_number(table: pa.Table, names: frozenset[str]) -> bool:
+    """Tell whether some row may have a number under one of these names; far cheaper than looking at each row."""
+    chunks = [*table["numbers"].chunks, *table["integers"].chunks]
+    return any(not names.isdisjoint(chunk.keys.unique().to_pylist()) for chunk in chunks)

@@ -1,0 +1,189 @@
+"""The history's SQLite file. Times are milliseconds since 1970. All calls block.
+
+Adding is idempotent: a reading replaces the one of the same station, quantity and time, and an hour is summed up anew
+from its readings. The position in the output is saved in the same transaction. So a crash loses and doubles
+nothing, and neither does a second replay of the same file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cluster.readings.reading import Reading
+
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+SERIES_MAX = 200_000
+"""Pairs of station and quantity. Readings of further ones are left out."""
+
+_SCHEMA: Final = """
+pragma journal_mode = wal;
+begin;
+create table if not exists series (
+    id integer primary key, quantity text, station text, lat real, lon real, unique (quantity, station));
+create table if not exists reading (series int, time int, value real, primary key (series, time)) without rowid;
+create table if not exists hour (
+    series int, time int, n int, low real, sum real, high real, primary key (series, time)) without rowid;
+create table if not exists upto (slot int primary key, next int, accepted_us int);
+create table if not exists quantity (name text primary key);
+commit;
+"""
+
+# An hour whose single readings were removed for their age is not replaced by the sum of fewer, late ones.
+_SUM_UP_HOUR: Final = f"""
+insert into hour select ?1, ?2, count(*), min(value), total(value), max(value)
+from reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
+on conflict (series, time) do update set n = excluded.n, low = excluded.low, sum = excluded.sum, high = excluded.high
+where excluded.n >= hour.n
+"""
+
+
+class OutputPosition(NamedTuple):
+    """How far a slot of the output was read. accepted_us: the latest acceptance time in the segments read last."""
+
+    next: int
+    accepted_us: int
+
+
+class Point(NamedTuple):
+    """A reading, or the mean, least and greatest of the readings in a period that ends at this time."""
+
+    time_ms: int
+    value: float
+    low: float
+    high: float
+
+
+@dataclass(slots=True)
+class NewReadings:
+    """Readings of one station and quantity that are to be added. values: by time."""
+
+    place: tuple[float | None, float | None] = (None, None)
+    values: dict[int, float] = field(default_factory=dict)
+
+
+def hour_end(time_ms: int) -> int:
+    """Return the end of a reading's hour. A reading of 14:00 sharp belongs to the hour before."""
+    return -(-time_ms // HOUR_MS) * HOUR_MS
+
+
+def prepare(path: Path, quantities: Collection[str]) -> None:
+    """Create the file if it is missing. If a quantity is new to it, have the output read again from its beginning."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with contextlib.closing(sqlite3.connect(path)) as database, database:
+        database.executescript(_SCHEMA)
+        if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:
+            database.execute("delete from upto")
+        database.execute("delete from quantity")
+        database.executemany("insert into quantity values (?)", zip(quantities))
+
+
+@contextlib.contextmanager
+def transaction(path: Path, *, writes: bool = False) -> Iterator[HistoryIndex]:
+    """Open a prepared file for one transaction. Raises sqlite3.Error."""
+    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
+        database.execute("pragma synchronous = normal")
+        database.execute("begin immediate" if writes else "begin")
+        yield HistoryIndex(database)
+
+
+class HistoryIndex:
+    """The statements on an open file. A span of time excludes `after_ms` and includes `until_ms`."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._execute = database.execute
+        self._execute_many = database.executemany
+
+    def positions(self) -> dict[int, OutputPosition]:
+        """Return how far each slot was read."""
+        return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
+
+    def advance(self, slot: int, position: OutputPosition) -> None:
+        """Save that all readings of a slot before this position were added."""
+        self._execute("replace into upto values (?, ?, ?)", (slot, *position))
+
+    def add(self, readings: Mapping[tuple[str, str], NewReadings], raw_days: int) -> int:
+        """Add readings, given by station and quantity; return how many were left out for SERIES_MAX.
+
+        Single readings that lie more than `raw_days` before the added ones of their series are removed. The wall clock
+        does not count, or a replay of an earlier year would be removed as it comes.
+        """
+        left_out = 0
+        for (station, quantity), new in readings.items():
+            series = self.series(station, quantity) or self._new_series(station, quantity)
+            if series is None:
+                left_out += len(new.values)
+                continue
+            if None not in new.place:
+                self._execute("update series set lat = ?, lon = ? where id = ?", (*new.place, series))
+            self._execute_many("replace into reading values (?, ?, ?)", [(series, *one) for one in new.values.items()])
+            hours = sorted(set(map(hour_end, new.values)))
+            self._execute_many(_SUM_UP_HOUR, [(series, hour) for hour in hours])
+            self._execute(
+                "delete from reading where series = ? and time <= ?", (series, float(hours[-1] - raw_days * DAY_MS))
+            )
+        return left_out
+
+    def _new_series(self, station: str, quantity: str) -> int | None:
+        if (self._integer("select max(id) from series") or 0) >= SERIES_MAX:
+            return None
+        return self._execute("insert into series (station, quantity) values (?, ?)", (station, quantity)).lastrowid
+
+    def series(self, station: str, quantity: str) -> int | None:
+        """Return the number of a station's series of one quantity; None if it has no reading."""
+        return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
+
+    def newest_ms(self, series: int) -> int:
+        """Return the time of a series' newest reading."""
+        return self._integer("select max(time) from reading where series = ?", series) or 0
+
+    def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
+        """Tell whether the hours that a span touches have at most so many readings, and none was removed."""
+        span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
+        within = "where series = ? and time > ? and time <= ?"
+        count = self._integer(f"select sum(n) from hour {within}", *span) or 0
+        return count <= most and count == self._integer(f"select count(*) from reading {within}", *span)
+
+    def readings(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
+        """Return the single readings of a span, the oldest first."""
+        return self._points("time, value, value, value from reading", series, after_ms, until_ms)
+
+    def hours(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
+        """Return the hours that end within a span, the oldest first."""
+        return self._points("time, sum / n, low, high from hour", series, after_ms, until_ms)
+
+    def period(self, series: int, after_ms: int, until_ms: int) -> Point | None:
+        """Return the hours that end within a span as one point, with the mean of their means; None without any."""
+        statement = "select avg(sum / n), min(low), max(high) from hour where series = ? and time > ? and time <= ?"
+        mean, low, high = self._execute(statement, (series, after_ms, until_ms)).fetchone()
+        return None if mean is None else Point(until_ms, mean, low, high)
+
+    def recent(self, quantity: str, span_ms: int, most: int) -> list[Reading]:
+        """Return each station's readings of so long before its newest one, each station's oldest first.
+
+        A station with more than `most` of them gives the means of its completed hours, and its newest reading.
+        """
+        found = []
+        stations = self._execute("select id, station, lat, lon from series where quantity = ?", (quantity,))
+        for series, station, latitude, longitude in stations.fetchall():
+            newest = self.newest_ms(series)
+            after = newest - span_ms
+            if self.has_all_readings(series, after, newest, most):
+                points = self.readings(series, after, newest)
+            else:
+                points = self.hours(series, after, newest - 1) + self.readings(series, newest - 1, newest)
+            found += [Reading(station, quantity, one.value, one.time_ms / 1000, latitude, longitude) for one in points]
+        return found
+
+    def _points(self, source: str, *span: int) -> list[Point]:
+        statement = f"select {source} where series = ? and time > ? and time <= ? order by time"
+        return list(map(Point._make, self._execute(statement, span)))
+
+    def _integer(self, statement: str, *parameters: object) -> int | None:
+        row = self._execute(statement, parameters).fetchone()
+        return None if row is None or row[0] is None else int(row[0])

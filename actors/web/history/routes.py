@@ -1,0 +1,117 @@
+"""`GET /history` and `GET /history.csv`: a station's readings of one quantity, as JSON or as a file."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sqlite3
+from collections import Counter
+from collections.abc import AsyncIterator
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import Meta
+
+from actors.web.guard import visitor_address
+from actors.web.history.follower import EARLIEST_S, STATION_CHARACTERS, History
+from actors.web.history.sheet import attachment, csv_of
+from actors.web.history.thinning import DAYS_MAX, Chart
+from actors.web.site import Site
+from cluster.config import Config
+from cluster.readings.limits import load_limits
+
+HISTORY = web.AppKey("history", History)
+WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
+"""Requests that wait for the index; one more is refused."""
+
+
+class ChartRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The query of a request. until: the end of the days, seconds since 1970; None for the newest reading."""
+
+    station: Annotated[str, Meta(max_length=STATION_CHARACTERS)]
+    quantity: str
+    days: Annotated[int, Meta(ge=1, le=DAYS_MAX)] = 7
+    until: Annotated[float, Meta(ge=EARLIEST_S, le=1e11)] | None = None
+
+
+def install(app: web.Application, site: Site) -> None:
+    """Add the paths, and fill the index while the application runs. Other parts find it as `app[HISTORY]`."""
+    config = site.config
+    if not site.local:  # the users' file is not here either, so it is unknown what visitors may see
+        config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
+    quantities = config.web.quantities or [limit.quantity for limit in load_limits(config.web.limits).limits]
+    history = app[HISTORY] = History(config, quantities)
+
+    async def following(_: web.Application) -> AsyncIterator[None]:
+        task = asyncio.create_task(history.follow())
+        yield
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+        history.close()
+
+    routes = _ChartRoutes(history, config)
+    app.cleanup_ctx.append(following)
+    app.router.add_get("/history", routes.as_json)
+    app.router.add_get("/history.csv", routes.as_csv)
+
+
+class _ChartRoutes:
+    def __init__(self, history: History, config: Config) -> None:
+        self._history = history
+        self._config = config
+        self._waiting: Counter[str] = Counter()
+
+    async def as_json(self, request: web.Request) -> web.Response:
+        _, (step_s, points) = await self._chart(request)
+        document = {
+            "step": step_s,
+            "times": [point.time_ms / 1000 for point in points],
+            "values": [point.value for point in points],
+            "lows": [point.low for point in points],
+            "highs": [point.high for point in points],
+            "complete": self._config.output.all,
+            "filling": self._history.filling,
+        }
+        return _response(msgspec.json.encode(document), "application/json")
+
+    async def as_csv(self, request: web.Request) -> web.Response:
+        asked, chart = await self._chart(request)
+        response = _response(csv_of(chart, asked.station, asked.quantity, self._history.zone), "text/csv")
+        response.headers["Content-Disposition"] = attachment(asked.station, asked.quantity, asked.days)
+        return response
+
+    async def _chart(self, request: web.Request) -> tuple[ChartRequest, Chart]:
+        try:
+            asked = msgspec.convert(dict(request.query), ChartRequest, strict=False)
+            asked.station.encode()
+        except (msgspec.ValidationError, UnicodeError) as error:
+            raise _refusal(web.HTTPBadRequest, str(error).replace("$.", "")) from error
+        if self._config.output.path is None:
+            raise _refusal(web.HTTPNotFound, "this page has no history: it has no matched output (output.path)")
+        if asked.quantity not in self._history.quantities:
+            offered = ", ".join(sorted(self._history.quantities))
+            raise _refusal(web.HTTPNotFound, f"quantity is {asked.quantity[:100]!r}; expected one of {offered}")
+        address = visitor_address(request, self._config.web)
+        if self._waiting[address] >= WAITING_PER_ADDRESS or self._waiting.total() >= WAITING_MAX:
+            raise _refusal(web.HTTPServiceUnavailable, "too many requests wait for the history; try again in a second")
+        self._waiting[address] += 1
+        try:
+            until_ms = None if asked.until is None else round(asked.until * 1000)
+            return asked, await self._history.chart(asked.station, asked.quantity, asked.days, until_ms)
+        except sqlite3.Error as error:
+            raise _refusal(web.HTTPServiceUnavailable, f"the history cannot be read: {error}") from error
+        finally:
+            self._waiting -= Counter([address])
+
+
+def _response(body: bytes, content_type: str) -> web.Response:
+    response = web.Response(body=body, content_type=content_type, charset="utf-8")
+    response.headers.update({"Cache-Control": "no-cache", "Vary": "Accept-Encoding"})
+    response.enable_compression()
+    return response
+
+
+def _refusal(kind: type[web.HTTPError], reason: str) -> web.HTTPError:
+    return kind(text=msgspec.json.encode({"error": reason}).decode(), content_type="application/json")

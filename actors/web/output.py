@@ -1,0 +1,72 @@
+"""Reads the matched output for the web process without holding up its event loop.
+
+Files are read and decoded on threads, where pyarrow releases the interpreter. Work in Python is done on the loop, in
+short turns: a thread that computes in Python would delay every write to a socket by the interpreter's switch interval.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterable
+from typing import TYPE_CHECKING, TypeVar
+
+from cluster.config import Config
+from cluster.language.normal import Value
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from cluster.output.reader import Log
+
+T = TypeVar("T")
+
+ATTRIBUTE_COLUMNS = ["numbers", "integers", "strings", "flags", "nulls"]
+TURN_S = 0.003
+ROWS_AT_ONCE = 256
+"""Rows that are converted to Python objects in one call: about a turn's work."""
+
+
+def open_output(config: Config) -> Log | None:
+    """Return the cluster's matched output as it is committed now; None if there is none.
+
+    Blocks, and loads pyarrow at the first call. Raises: OutputError, OSError.
+    """
+    if config.output.path is None:
+        return None
+    from actors.output_writer import output_places
+    from cluster.output.manifest import FOLDER
+    from cluster.output.reader import log_on
+
+    disk, _ = output_places(config)
+    return log_on(disk) if disk.names(FOLDER) else None
+
+
+async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> AsyncIterator[pa.Table]:
+    """Yield the rows of these offsets, as `Log.rows` does."""
+    tables = log.rows(slot, offsets.start, offsets.stop, columns)
+    while (table := await asyncio.to_thread(next, tables, None)) is not None:
+        yield table
+
+
+def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
+    """Yield the attributes of each row."""
+    from cluster.output.rows import attributes_of
+
+    for batch in table.select(ATTRIBUTE_COLUMNS).to_batches(ROWS_AT_ONCE):
+        yield from map(attributes_of, batch.to_pylist())
+
+
+def microseconds_in(table: pa.Table, column: str) -> list[int]:
+    """Return a column of times as microseconds since 1970; 0 for null."""
+    return [time_us or 0 for time_us in table[column].cast("int64").to_pylist()]
+
+
+async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run whenever the caller has worked for TURN_S."""
+    until_s = time.monotonic() + TURN_S
+    for item in items:
+        yield item
+        if time.monotonic() > until_s:
+            await asyncio.sleep(0)
+            until_s = time.monotonic() + TURN_S

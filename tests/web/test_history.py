@@ -1,0 +1,224 @@
+"""The history against plain evaluation: thinning, permissions, crashes, and CSV that is safe in a spreadsheet."""
+
+import asyncio
+import contextlib
+import csv
+import io
+import random
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections import defaultdict
+from datetime import datetime
+from statistics import fmean
+from zoneinfo import ZoneInfo
+
+import aiohttp
+import pytest
+
+from actors.users_file import write_users
+from actors.web.history import History, follower, index, routes
+from actors.web.site import Site
+from cluster.config import config_from
+from cluster.output.disk import LocalDisk
+from cluster.output.rows import Row
+from cluster.readings.reading import Reading
+from cluster.testing import LocalCluster
+from tests.web.browser import served
+from tests.written_rows import write_rows
+
+START = 1_483_228_800
+HOUR, DAY = 3_600, 86_400
+ACCEPTED_US = 1_700_000_000_000_000
+
+
+def config_of(folder):
+    web = {"readings": {"timezone": "Europe/Madrid"}}
+    return config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "web": web})
+
+
+def reading(seconds, no2, station="Retiro", **others):
+    return {"station": station, "time": START + seconds, "no2": no2, "lat": 40.4, "lon": -3.7, **others}
+
+
+def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city"):
+    rows = [Row(0, 1, publisher, 1, 1, None, accepted_us, accepted_us, one, [], []) for one in readings]
+    write_rows(LocalDisk(folder / "output"), slot, rows)
+
+
+@pytest.fixture
+def history(tmp_path):
+    with contextlib.closing(History(config_of(tmp_path), ["no2"])) as history:
+        yield history
+
+
+async def values(history, days=7, quantity="no2"):
+    await history.catch_up()
+    return [point.value for point in (await history.chart("Retiro", quantity, days)).points]
+
+
+@contextlib.asynccontextmanager
+async def server(folder):
+    async with (
+        LocalCluster() as cluster,
+        served(Site(config_of(folder), cluster.connect)) as url,
+        aiohttp.ClientSession(url) as http,
+    ):
+        while (await (await http.get("/history?station=&quantity=no2")).json())["filling"]:
+            await asyncio.sleep(0.01)
+        yield http
+
+
+async def test_readings_hours_and_days_equal_plain_evaluation_also_after_a_second_replay(
+    tmp_path, history, monkeypatch
+):
+    monkeypatch.setattr(follower, "STEP_ROWS", 500)
+    rng = random.Random(1)
+    times = [*sorted(rng.sample(range(1, 100 * DAY), 3_000)), 100 * DAY]
+    given = {seconds: rng.uniform(0, 200) for seconds in times}
+    hours, days = defaultdict(list), defaultdict(list)
+    for seconds, value in given.items():
+        hours[(seconds - 1) // HOUR].append(value)
+    for hour, some in hours.items():  # the clocks change on 26 March
+        days[datetime.fromtimestamp(START + hour * HOUR, ZoneInfo("Europe/Madrid")).date()].append(fmean(some))
+    for slot in (0, 1):
+        write(tmp_path, [reading(*one) for one in given.items()] + [reading(0, 1, "Other")], slot)
+        assert await values(history) == [value for seconds, value in given.items() if seconds > 93 * DAY]
+        step_s, points = await history.chart("Retiro", "no2", 40)
+        assert step_s == HOUR
+        assert points == [
+            ((START + (hour + 1) * HOUR) * 1000, pytest.approx(fmean(some)), min(some), max(some))
+            for hour, some in hours.items()
+            if hour >= 60 * 24
+        ]
+        assert await values(history, 365) == pytest.approx([fmean(some) for some in days.values()])
+
+
+async def test_a_reading_that_is_months_late_does_not_replace_its_hour(tmp_path, history):
+    write(tmp_path, [reading(10, 10), reading(20, 30), reading(50 * DAY, 1)])
+    assert await values(history, 60) == [20, 1]
+    write(tmp_path, [reading(30, 999)])
+    assert await values(history, 60) == [20, 1]
+
+
+async def test_the_last_readings_of_each_station_are_bounded(tmp_path, history):
+    write(tmp_path, [reading(hour * HOUR, hour) for hour in range(30)])
+    write(tmp_path, [reading(minute * 60, 5, "Fast") for minute in range(1, 1_000)])
+    await history.catch_up()
+    assert sorted(await history.latest("no2")) == [
+        Reading("Fast", "no2", 5, START + 999 * 60, 40.4, -3.7),
+        Reading("Retiro", "no2", 29, START + 29 * HOUR, 40.4, -3.7),
+    ]
+    assert [one.value for one in await history.recent("no2", DAY)] == [*[5] * 17, *range(6, 30)]
+
+
+async def test_what_is_no_reading_or_beyond_a_limit_is_left_out(tmp_path, history, monkeypatch, caplog):
+    monkeypatch.setattr(index, "SERIES_MAX", 1)
+    odd = [reading(0, 1, None), reading(0, 1, "x" * 257), reading(1, "high"), reading(2, 1.7e308), reading(-6e10, 1)]
+    write(tmp_path, [*odd, reading(3, 7, secret=1), reading(3, 8, "Second")])
+    write(tmp_path, [reading(4, 9)], publisher="condition/smog")
+    assert await values(history) == [7]
+    assert len(await history.latest("no2")) == 1
+    assert await history.latest("secret") == []
+    assert "as many stations" in caplog.text
+
+
+async def test_visitors_see_only_what_the_pages_user_may_receive_now(tmp_path, history):
+    def permit(receive, user="portal"):
+        text = f"roles: {{r: {{receive: {receive}}}}}\nusers: {{{user}: {{role: r, certificate: c}}}}\n"
+        write_users(tmp_path / "users.yaml", text)
+
+    write(tmp_path, [reading(1, 1, public=True), reading(2, 2, public=False), reading(3, 3)])
+    assert await values(history) == [1, 2, 3]
+    permit("(((")
+    assert await values(history) == []
+    permit("public == true")
+    assert await history.latest("no2") == []
+    assert await values(history) == [1]
+    permit("all", user="somebody-else")
+    assert await values(history) == []
+    shutil.rmtree(tmp_path / "output")
+    permit("all")
+    assert await values(history) == [1, 2, 3]
+
+
+async def test_a_new_quantity_a_new_output_and_a_damaged_file_are_read_from_the_beginning(tmp_path, history):
+    write(tmp_path, [reading(1, 1, o3=50)])
+    assert await values(history) == [1]
+    with contextlib.closing(History(config_of(tmp_path), ["no2", "o3"])) as wider:
+        assert await values(wider, quantity="o3") == [50]
+    shutil.rmtree(tmp_path / "output")
+    write(tmp_path, [reading(2, 2), reading(3, 3)], accepted_us=ACCEPTED_US + 1)
+    assert await values(history) == [1, 2, 3]
+    (file,) = (tmp_path / "history").glob("*.sqlite")
+    file.write_bytes(b"damaged" * 1_000)
+    assert await history.latest("no2") == []
+    assert await values(history) == [2, 3]
+
+
+KILLED_WHILE_FILLING = """
+import asyncio, itertools, os, signal, sqlite3, sys
+from actors.web.history import History, follower
+from cluster.config import config_from
+
+folder, fatal, after = sys.argv[1:]
+count, connect = itertools.count(), sqlite3.connect
+
+def see(statement):
+    if fatal in statement and next(count) == int(after):
+        os.kill(os.getpid(), signal.SIGKILL)
+
+def traced(*arguments, **options):
+    database = connect(*arguments, **options)
+    database.set_trace_callback(see)
+    return database
+
+sqlite3.connect, follower.STEP_ROWS = traced, 70
+asyncio.run(History(config_from({"data_directory": folder, "output": {"path": "output"}}), ["no2"]).catch_up())
+"""
+
+
+async def test_sigkill_while_it_fills_loses_and_doubles_nothing(tmp_path, history):
+    write(tmp_path, [reading(n * 600, n) for n in range(1, 601)])
+    for statement, after, saved in (("into reading", 100, 70), ("into hour", 30, 210), ("into upto", 1, 280)):
+        command = [sys.executable, "-c", KILLED_WHILE_FILLING, tmp_path, statement, str(after)]
+        assert subprocess.run(command).returncode == -signal.SIGKILL
+        assert (await history.latest("no2"))[0].value == saved
+    assert await values(history) == list(range(1, 601))
+    with index.transaction(next((tmp_path / "history").glob("*.sqlite"))) as opened:
+        assert [hour.value for hour in opened.hours(1, 0, 2**60)] == [6 * n + 3.5 for n in range(100)]
+
+
+async def test_a_request_gets_its_points_or_a_reason(tmp_path, monkeypatch):
+    write(tmp_path, [reading(0, 1.5), reading(HOUR, 2)])
+    async with server(tmp_path) as http:
+        answer = await (await http.get(f"/history?station=Retiro&quantity=no2&days=1&until={START}")).json()
+        points = {"step": 0, "times": [START], "values": [1.5], "lows": [1.5], "highs": [1.5]}
+        assert answer == points | {"complete": True, "filling": False}
+        monkeypatch.setattr(routes, "WAITING_PER_ADDRESS", 0)
+        for query, status, named in [
+            ("quantity=no2", 400, "station"),
+            ("station=a&quantity=no2&days=2001", 400, "days"),
+            ("station=a&quantity=no2&until=nan", 400, "until"),
+            ("station=a&quantity=lat", 404, "expected one of"),
+            ("station=a&quantity=no2", 503, "too many"),
+        ]:
+            answer = await http.get(f"/history?{query}")
+            assert (answer.status, named in (await answer.json())["error"]) == (status, True), query
+
+
+async def test_names_stay_text_in_the_sheet_and_in_its_file_name(tmp_path):
+    names = ["=1+1", " @SUM(A1)", "a;=1+1;", 'a";"-1', "\t+1\r\n=2", "../..\\x\u202evsc.exe", "' or 1 --", "東" * 256]
+    write(tmp_path, [reading(0, 4.5, name) for name in [*names, "Pza. de España"]])
+    async with server(tmp_path) as http:
+        for name in [*names, "Pza. de España"]:
+            answer = await http.get("/history.csv", params={"station": name, "quantity": "no2"})
+            text, file_name = (await answer.read()).decode("utf-8-sig"), answer.content_disposition.filename
+            for separator in "\t;,":
+                _, row = csv.reader(io.StringIO(text), delimiter=separator)
+                assert not [cell for cell in row if re.match(r"\s*[-=+@]", cell)], name
+            assert re.fullmatch(r"\w[\w-]{0,40}\.csv", file_name)
+        assert row == ["Pza. de España", "no2", "2017-01-01T01:00:00+01:00", "reading", "4.5", "4.5", "4.5"]
+        assert file_name == "Pza-de-España-no2-7d.csv"
