@@ -11,7 +11,7 @@
     not_permitted       the filter does, and the subscriber's user may not receive it
     not_published       its publisher has not sent this sequence
     under_way           taken in, not acknowledged yet
-    before_subscription taken in before the client asked for the subscription, or for its present filter
+    before_subscription taken in before the client asked for the subscription, or for its present filter or context
     not_seen            none of these: it is older than what is remembered, or its publisher, or its session, has gone
     unknown_client      nobody is logged in under this id
     unknown_subscription  the client has no such subscription open
@@ -31,6 +31,7 @@ from typing import Any, NamedTuple
 
 from cluster.language import explain, parse, tree_of_normal
 from cluster.language.encoding import decode_normal
+from cluster.language.normal import NOTHING
 
 Document = dict[str, Any]
 
@@ -56,8 +57,9 @@ def judged(facts: Document, attributes: Mapping[str, Any], sequence: int | None)
     if missing is not None:
         return document | {"delivery": missing._asdict()}
     subscription = facts["subscriber"]["subscription"]
-    tree = tree_of_normal(decode_normal(base64.b64decode(subscription["normal_form"])))
-    matches = True
+    form = decode_normal(base64.b64decode(subscription["normal_form"]))
+    matches = form != NOTHING
+    tree = tree_of_normal(form) if matches else None
     if tree is not None:
         explanation = explain(tree, attributes)
         matches = explanation.value is True
@@ -117,6 +119,9 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
         return Verdict(
             "before_subscription", f"taken in {seconds:.3f} s before the client asked for it, or for its present filter"
         )
+    if taken_us is not None and taken_us < subscription.get("context_us", 0):
+        seconds = (subscription["context_us"] - taken_us) / 1e6
+        return Verdict("before_subscription", f"taken in {seconds:.3f} s before the client set its present context")
     if notification is not None:
         return Verdict(
             "not_seen",

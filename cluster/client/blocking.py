@@ -19,7 +19,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from cluster.client.address import DEFAULT_URL, Connector
-from cluster.client.attributes import AttributePacker, Limits
+from cluster.client.attributes import AttributePacker, Limits, Value
 from cluster.client.client import Client, Leftover, connect
 from cluster.client.credentials import Password
 from cluster.client.loop_thread import Crossing, LoopThread, closed
@@ -261,6 +261,15 @@ class BlockingClient:
         """Open a subscription; see `Client.subscribe`."""
         opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, **rule))
         return BlockingSubscription(self._thread, opened)
+
+    @property
+    def context(self) -> Mapping[str, Value]:
+        """The values of `$names` that are in force."""
+        return self._client.context
+
+    def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
+        """Set values of `$names` for all subscriptions in one step; see `Client.set_context`."""
+        self._thread.run(self._client.set_context(values, **named))
 
     def fit(self, id: int) -> Fit:
         """Return whether a subscription can match what is published; see `Client.fit`."""

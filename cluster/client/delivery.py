@@ -36,7 +36,7 @@ from cluster.client.durable import DurableInboxes
 from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification, decode_numbers
 from cluster.client.positions import Positions
-from cluster.client.served import Served
+from cluster.client.served import Served, ServedInContext
 from cluster.client.unread import Unread
 from cluster.errors import CodecError, RefusedError
 from cluster.wire.codec import decode
@@ -86,6 +86,7 @@ class Delivery:
         self.wide: Inbox | None = None
         self._served: dict[int, Served] = {}
         """By subscription that was opened with initial="valid": which valid publications it has been given."""
+        self._served_in_context = ServedInContext()
         self.positions: Positions | None = None
         """What is acknowledged of a durable session; None for any other session."""
         self.durable = DurableInboxes(self)
@@ -118,9 +119,15 @@ class Delivery:
         inbox.numbers.add(number)
         self._stale = True
 
+    def follow_context(self, number: int) -> None:
+        """Take note that the filter of an open subscription has `$names`."""
+        if self._served.pop(number, None) is not None:
+            self._served_in_context.numbers.add(number)
+
     def forget(self, number: int) -> None:
         """Forget a subscription's number, which the broker does not use any more."""
         self._stray.discard(number)
+        self._served_in_context.numbers.discard(number)
         self._served.pop(number, None)
         inbox = self._inboxes.pop(number, None)
         if inbox is not None:
@@ -339,6 +346,10 @@ class Delivery:
         if frame.facts:
             return self.notify_told(frame, counted=True)
         doubles = self.watermarks.take(of_run, sequences)
+        if self._served_in_context.numbers:
+            for place, one in enumerate(split(frame)):
+                if not doubles or place not in doubles:
+                    self._served_in_context.note(decode_numbers(one.numbers), one.run[:2], one.sequence)
         if doubles:
             self.pass_over(len(doubles))
             of_run, sequences, lengths, matches, numbers, payload = without(
@@ -494,7 +505,8 @@ class Delivery:
         for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
             payload = frame.payload[at : at + length]
             at += length
-            if served is None or served.take(run[:2], sequence):
+            is_new = served is None or served.take(run[:2], sequence)
+            if is_new and not self._served_in_context.has(frame.number, run[:2], sequence):
                 touched |= self.deliver(run, sequence, payload, number, counted=counted, initial=True)
             elif counted:
                 self.pass_over()
@@ -554,6 +566,8 @@ class Delivery:
         if self._stale:
             self._derive()
         ids, inboxes, _ = self._look_up(numbers)
+        if self._served_in_context.numbers:
+            self._served_in_context.note(ids, run[:2], sequence)
         chosen = list(inboxes) if self.wide is None else [self.wide]
         holders = sum(not inbox.aside for inbox in chosen) if counted else 0
         if not holders:

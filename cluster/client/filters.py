@@ -64,3 +64,12 @@ def split_rule(text: str) -> tuple[str, str]:
     except FilterError:
         return text, ""
     return (text, "") if begin is None else (text[: begin - len(THEN)].strip(), text[begin:].strip())
+
+
+def has_names(text: str) -> bool:
+    """Tell whether a filter has `$names`."""
+    if "$" not in text:
+        return False
+    from cluster.language.context import names_in
+
+    return bool(names_in(text))

@@ -432,13 +432,15 @@ class ClientProtocol:
         if len(welcome.held) % 4:
             raise CodecError("Welcome.held is not a column of uint32")
         self.state = "open"
+        if self.welcome is None and welcome.context:
+            self.requests.context = welcome.context  # an earlier program has left it in the durable session
         self.welcome = welcome
         self.client_id = welcome.client_id or self._asked_id
         outcomes.append(Opened(welcome))
         self._told_restored = False
         returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
         held = self._resume(welcome) if self.durable is not None else ()
-        self.requests.connected(waiting=self.former is not None, held=held)
+        self.requests.connected(waiting=self.former is not None, held=held, context=welcome.context)
         if self._told_aside:
             self._say_aside_again()
         if kept := {inbox for inbox in returned if inbox.queue}:

@@ -11,12 +11,14 @@ The hard cases. An application that gives up a subscribe half way has its subscr
 open, so that nothing stays behind at the broker. A restore that the broker refuses (its limits may have
 changed) ends the subscription: it is told to the application and closed, for an update may be on its way behind it.
 A new connection holds nothing at the broker, so the answer to a repeated close may be a refusal: that counts as closed.
+
+The context is restored in the same way, before the subscriptions: the values last confirmed, then the pending changes.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Literal
 
 from cluster.errors import CodecError, FilterError, KittiwakeError, PolicyError, RefusedError
@@ -30,6 +32,7 @@ from cluster.wire.frames import (
     Judged,
     Refused,
     SetAside,
+    SetContext,
     Subscribe,
     TellAgain,
     Unpublish,
@@ -43,13 +46,17 @@ RESTORES_UNDERWAY = 64
 NO_NUMBER = -1
 """Of a request that is about no subscription."""
 
-Kind = Literal["open", "update", "close", "restore", "unpublish", "set aside", "judge", "tell again"]
+ContextValue = bool | int | float | str
+Kind = Literal[
+    "open", "update", "close", "restore", "unpublish", "set aside", "judge", "tell again", "context", "restore context"
+]
 
 
 class Request:
     """Something asked of the broker: a change of one subscription, the end of a publication's validity (instance,
     sequence; or key), or to keep what nobody reads (numbers, kept: as in the frame).
 
+    values:  of a change of the context; None removes one.
     error:   set when the broker refused it.
     lost:    the client ended before it was answered.
     repeated: it was sent before, on this connection or an earlier one.
@@ -60,7 +67,7 @@ class Request:
     __slots__ = (
         *("error", "filter", "id", "instance", "judged", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
         "repeated",
-        *("sequence", "settled"),
+        *("sequence", "settled", "values"),
     )
 
     def __init__(
@@ -81,6 +88,7 @@ class Request:
         self.instance: int | None = None
         self.sequence = 0
         self.key = ""
+        self.values: dict[str, ContextValue | None] = {}
         self.numbers = self.kept = b""
         self.judged: Judged | None = None
         self.error: KittiwakeError | None = None
@@ -110,6 +118,8 @@ class Requests:
         """Ids of the restores among them."""
         self._to_restore: deque[int] = deque()
         """Numbers of those that follow when some of these are answered."""
+        self.context: dict[str, ContextValue] = {}
+        """The values of `$names`, as the broker has confirmed them; replaced, never changed in place."""
         self._next_id = 1
         self._next_number = 0
         self._connected = False
@@ -210,16 +220,27 @@ class Requests:
         """Ask for what holds now by a subscription's rule."""
         return self._request("tell again", number, "", "", settled)
 
-    def connected(self, *, waiting: bool = False, held: Collection[int] = ()) -> None:
+    def set_context(
+        self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None
+    ) -> Request:
+        """Ask for other values of `$names`; None removes one."""
+        return self._request("context", NO_NUMBER, "", "", settled, values=values)
+
+    def connected(
+        self, *, waiting: bool = False, held: Collection[int] = (), context: Mapping[str, ContextValue] | None = None
+    ) -> None:
         """Begin a connection: restore what is held, repeat what is pending.
 
         held:    what the broker has kept of a durable session, and need not be restored.
+        context: the values that the broker has; None if it knows no contexts.
         waiting: the client moves: only restore what is held, a little at a time, as the former session still serves
                  it; both are to hold the same. Everything else waits for `go_on`.
         """
         self._connected = True
         self._waiting = waiting
         repeat = list(self._pending.values())
+        if context is not None and repr(context) != repr(self.context):  # `==` takes 1 for True
+            self._restoring.add(self._request("restore context", NO_NUMBER, "", "", None, values=self.context).id)
         for number, entry in self._entries.items():
             if entry.filter is not None and not entry.closing and number not in held:
                 self._to_restore.append(number)
@@ -269,7 +290,9 @@ class Requests:
             raise CodecError(f"request {frame.request} was answered, which was not asked")
         self._restoring.discard(request.id)
         self._restore(RESTORES_UNDERWAY)
-        if request.kind in ("unpublish", "set aside", "tell again"):
+        if request.kind == "context" and isinstance(frame, Done):
+            self.context = {name: one for name, one in (self.context | request.values).items() if one is not None}
+        if request.kind in ("unpublish", "set aside", "tell again", "context", "restore context"):
             if isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
@@ -299,7 +322,11 @@ class Requests:
 
     def abandon(self) -> list[Request]:
         """Give up everything, at the end of the client; return the requests that nobody will answer."""
-        lost = [request for request in self._pending.values() if request.kind not in ("restore", "set aside")]
+        lost = [
+            request
+            for request in self._pending.values()
+            if request.kind not in ("restore", "restore context", "set aside")
+        ]
         for request in lost:
             request.lost = True
         self._pending.clear()
@@ -334,12 +361,15 @@ class Requests:
         instance: int | None = None,
         sequence: int = 0,
         key: str = "",
+        *,
+        values: Mapping[str, ContextValue | None] | None = None,
     ) -> Request:
         request = Request(self._next_id, kind, number, filter, policy, settled)
+        request.values.update(values or ())
         request.instance, request.sequence, request.key = instance, sequence, key
         self._next_id += 1
         self._pending[request.id] = request
-        if self._connected and (kind == "restore" or not self._waiting):
+        if self._connected and (kind in ("restore", "restore context") or not self._waiting):
             self._send(request)
         return request
 
@@ -352,6 +382,8 @@ class Requests:
             self._output.append(encode_frame(Judge(request.id, request.number)))
         elif request.kind == "tell again":
             self._output.append(encode_frame(TellAgain(request.id, request.number)))
+        elif request.kind in ("context", "restore context"):
+            self._output.append(encode_frame(SetContext(request.id, request.values, whole=request.kind != "context")))
         elif request.kind == "set aside":
             self._output.append(encode_frame(SetAside(request.id, request.numbers, request.kept)))
         else:

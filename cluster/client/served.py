@@ -6,13 +6,20 @@ one that was given as valid, and, if everything valid had been given before the 
 came live on it.
 
 Bounded: remembers the PUBLISHERS_KEPT publishers heard last; what comes from others may be given again.
+
+A subscription with `$names` is given older publications whenever the context changes, so their order tells nothing.
+For these, the last NOTIFICATIONS_KEPT notifications are remembered one by one (`ServedInContext`).
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
+from collections.abc import Iterable
+
 from cluster.wire.sequences import Key, Watermarks
 
 PUBLISHERS_KEPT = 10_000
+NOTIFICATIONS_KEPT = 10_000
 
 
 class Served:
@@ -42,3 +49,22 @@ class Served:
         """Note how far the last connection got with live publications; `live` is a copy for this object."""
         if self._whole:
             self._live = live
+
+
+class ServedInContext:
+    """What a client's subscriptions with `$names` and initial="valid" have had. numbers: these subscriptions."""
+
+    def __init__(self) -> None:
+        self.numbers: set[int] = set()
+        self._had: OrderedDict[tuple[int, Key, int], None] = OrderedDict()
+
+    def has(self, number: int, publisher: Key, sequence: int) -> bool:
+        """Tell whether a subscription is known to have had a publication."""
+        return (number, publisher, sequence) in self._had
+
+    def note(self, numbers: Iterable[int], publisher: Key, sequence: int) -> None:
+        """Note a notification for these subscriptions."""
+        for number in self.numbers.intersection(numbers):
+            self._had[number, publisher, sequence] = None
+            if len(self._had) > NOTIFICATIONS_KEPT:
+                self._had.popitem(last=False)

@@ -269,7 +269,7 @@ class Subscription(_Subscribed):
         whether the update happens; `filter` says it once the broker has answered.
         Raises: FilterError or RefusedError when it was refused, and the old filter stays; ConnectionLostError.
         """
-        from cluster.client.filters import THEN, filter_text, split_rule
+        from cluster.client.filters import THEN, filter_text, has_names, split_rule
 
         text = filter_text(filter)
         rule = split_rule(self.filter)[1]
@@ -287,6 +287,8 @@ class Subscription(_Subscribed):
             if not future.done():
                 future.set_result(None)
 
+        if has_names(text):
+            self._client._protocol.delivery.follow_context(self.id)
         request = requests.update(self.id, text, settled)
         self._client._flush_soon()
         await future

@@ -6,11 +6,13 @@ Cancelling any call is safe: a subscription that nobody holds is closed at the b
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+from cluster.client.attributes import Value
 from cluster.client.base import ClientBase
-from cluster.client.filters import filter_text
+from cluster.client.filters import filter_text, has_names
 from cluster.client.inbox import Inbox
 from cluster.client.protocol import ClientProtocol
 from cluster.client.requests import Request
@@ -51,7 +53,8 @@ class SubscribingClient(ClientBase):
     ) -> Subscription:
         """Open a subscription; everything published after this returns is matched.
 
-        filter: text, JSON form, or Python expression; without one, every reading.
+        filter: text, JSON form, or Python expression; without one, every reading. In text, `$name` stands for a
+                value of the client's context: see `set_context`.
         initial: "valid" to be given first what was published with `valid_for` and is valid now, each publication once,
                 each publisher's in its order; then what comes live. `Notification.initial` tells the one from the
                 other. After a lost connection it is given what is valid then, without what it has had.
@@ -85,6 +88,40 @@ class SubscribingClient(ClientBase):
         subscription = Subscription(self, policy)
         await self._open(subscription, [text], policy, initial)
         return subscription
+
+    @property
+    def context(self) -> Mapping[str, Value]:
+        """The values of `$names` that are in force; in a durable session also those that an earlier program has set."""
+        return MappingProxyType(self._protocol.requests.context)
+
+    async def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
+        """Set values of `$names` for all of this client's subscriptions in one step: `set_context(lat=40.4, limit=50)`.
+
+        Names that are left out keep their values; None removes one. A comparison with a name that has no value is
+        unknown, so it does not match. Everything published after this returns is judged by the new values. A
+        subscription with initial="valid" is also given the valid publications that match only with the new values.
+        Cancelling this leaves open whether the change happens; `context` says it once the broker has answered.
+
+        Raises: FilterError, and nothing changes, for a bad name, a context over 2 kB, or a value that does not fit an
+                open filter, such as a latitude of 91; RefusedError where the cluster is too old; ConnectionLostError.
+        """
+        from cluster.language.context import changed_context
+
+        given = {**(values or {}), **named}
+        checked = changed_context({}, given)
+        self._check_open()
+        if self._protocol.welcome is not None and self._protocol.welcome.context is None:
+            raise RefusedError("this cluster is too old for set_context", code="unknown")
+        future = asyncio.get_running_loop().create_future()
+
+        def settled(request: Request) -> None:
+            if not future.done():
+                future.set_result(None)
+
+        request = self._protocol.requests.set_context({name: checked.get(name) for name in given}, settled)
+        self._flush_soon()
+        await future
+        self._raise_unless_done(request)
 
     async def take_up(self, id: int) -> Subscription:
         """Return the subscription of a durable session that an earlier program has opened; see `held`.
@@ -207,6 +244,8 @@ class SubscribingClient(ClientBase):
                     continue
                 request = protocol.requests.open(text, policy, settled, valid=valid)
                 protocol.delivery.open(request.number, stream._inbox, valid=valid)
+                if has_names(text):
+                    protocol.delivery.follow_context(request.number)
                 opened.append(request)
                 numbers.append(request.number)
             stream._numbers = tuple(numbers)

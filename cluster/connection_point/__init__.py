@@ -30,6 +30,7 @@
     receive_permissions    the permission of its user, joined to each subscription
     shared_groups          subscriptions that several clients share, so that one of them gets each publication
     guard                  keeps from a client what it may not receive, while its permission changes
+    context/               filters with `$names`, and how they all change when the client sets its context
     filter_work            how much work filters may be
     changes                changes that the matchers have not confirmed, and what a recovery sends again
     forwarder              what goes to access points, in its order

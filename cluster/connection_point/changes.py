@@ -142,6 +142,17 @@ class Changes:
             owner.subscriptions.unanswered += 1
         return change
 
+    def renew(self, session: Session, number: int, normal_form: bytes) -> int:
+        """Give an open subscription this normal form, unless it has it; return the number of the change that set it."""
+        change = session.subscriptions.held[number]
+        if normal_form != change.normal_form:
+            change = self.note(session.key & SESSION_MASK, None, None, change.subscription, normal_form)
+            session.subscriptions.held[number] = change
+            if session.durable is not None:
+                session.durable.renew(number, normal_form)
+            self.send(session.access_point, [change])
+        return change.change
+
     def answered(self, numbers: list[int]) -> list[PendingChange]:
         """Take note that the matchers have answered; return the changes that are through with it.
 

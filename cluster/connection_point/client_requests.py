@@ -35,9 +35,11 @@ class ClientRequests:
             session = connection.session
             if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
                 return True
-            if self._shared.recovering or parts.changes.full:
+            if self._shared.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
-            return isinstance(frame, frames.Subscribe) and parts.filter_work.must_wait(connection, frame)
+            return isinstance(frame, frames.Subscribe) and parts.filter_work.must_wait(connection, frame.filter)
+        if isinstance(frame, frames.SetContext) and connection.session is not None:
+            return self._shared.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Unpublish):
@@ -94,6 +96,8 @@ class ClientRequests:
             case frames.Unpublish(request, instance, sequence):
                 connection.allowance -= CHANGE_US
                 parts.validity.unpublish(connection.number, request, session.client_id, instance, sequence)
+            case frames.SetContext():
+                connection.allowance -= parts.contexts.set_context(session, frame)
             case frames.Judge():
                 connection.allowance -= parts.filter_judge.judge(session, frame)
             case frames.TellAgain():

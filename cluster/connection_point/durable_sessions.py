@@ -14,6 +14,7 @@ from functools import partial
 
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
+from cluster.connection_point.context.filters import ContextFilters
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.folds import Folds
@@ -91,7 +92,10 @@ class DurableSessions:
             self._sessions.outbox(1),
             durable,
             subscriptions=ClientSubscriptions(serving=durable.serving, initials=durable.initials),
+            context=durable.context,
         )
+        texts = {number: held.filter for number, held in durable.subscriptions.items()}
+        session.context_filters = ContextFilters.restored(durable.context, durable.context_valid, texts)
         # Matches of a subscription that was closed earlier may still come, and it may have had any number.
         session.subscriptions.live = columns.mask_with(session.subscriptions.live, SUBSCRIPTION_MASK)
         session.subscriptions.live[list(durable.subscriptions)] = True
@@ -121,6 +125,7 @@ class DurableSessions:
             session = self._sessions.new(hello, 1)
             durable = session.durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
             session.subscriptions.serving, session.subscriptions.initials = durable.serving, durable.initials
+            session.context = durable.context
         else:
             session = self._shared.sessions[durable.number]
             if hello.session != durable.name:

@@ -11,7 +11,8 @@ import msgspec
 
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
-from cluster.language import Seen, decode_normal, fit_of
+from cluster.language import Seen, decode_normal, encode_normal, fit_of
+from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
 from cluster.wire import frames
 
@@ -52,6 +53,10 @@ class FilterJudge:
             reason = f"subscription {frame.number} is not open" if form is None else "too many questions are open"
             code = "closed" if form is None else "too_many"
             self._shared.write(session, frames.Refused(frame.request, code, reason, None, None))
+            return JUDGE_US
+        if form == encode_normal(NOTHING):
+            reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
+            self._shared.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return JUDGE_US
         self._waiting.append((session, session.connection, frame.request, form))
         if self._seen_ms is not None and self._shared.now_ms - self._seen_ms <= FRESH_MS:

@@ -18,7 +18,6 @@ from typing import Final
 from cluster.connection_point.records import Connection
 from cluster.connection_point.shared import Shared
 from cluster.users.budgets import Bucket
-from cluster.wire.frames import Subscribe
 
 BURST_S: Final = 25
 """What a user has not used for so long is there for it: a client opens all its subscriptions as it connects. With the
@@ -57,13 +56,13 @@ class FilterWork:
             found = self._users[user] = limit, bucket
         return found[1]
 
-    def must_wait(self, connection: Connection, frame: Subscribe) -> bool:
+    def must_wait(self, connection: Connection, filter: str) -> bool:
         """Tell whether the subscription has to wait until there is time for its filter."""
         bucket = self._bucket(connection)
         waits = (
             bucket is not None
             and bucket.refill(self._shared.now_ms) < 0
-            and (bucket is not self._others or len(frame.filter) > LONG)
+            and (bucket is not self._others or len(filter) > LONG)
         )
         if waits:
             self._waiting.add(connection.number)

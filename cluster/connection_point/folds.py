@@ -133,7 +133,7 @@ class Folds:
         if session.folded_under is None:
             self._fold_under(session)
         for_rows, for_backlog = self._budgets[session.key]
-        fold = None if query is None else Fold(query, self._shared.time_us, self._limits, for_rows)
+        fold = None if query is None else Fold(query, self._shared.time_us, self._limits, for_rows, session.context)
         folded = FoldedSubscription(session, number, filter, query, fold, Backlog(for_backlog), self._taken)
         session.folds[number] = folded
         self._count += 1

@@ -66,6 +66,8 @@ class InitialDelivery:
                 found, passed = initial.take(min(room, PIECE), self._shared.limits.frame_bytes // 2)
                 self._note_settled((*found, *passed))
                 given = found if session.guard is None else session.guard.admitted_valid(found)
+                if session.context_filters is not None:
+                    given = session.context_filters.admitted_valid(initial.number, given)
                 over = initial.over
                 if initial.number in session.folds:
                     self._folds.take_valid(session, initial.number, given, last=over)
@@ -115,6 +117,8 @@ class InitialDelivery:
                     durable.mark((one.publisher, one.instance), one.sequence)
             if session.guard is not None:
                 given = session.guard.admitted_valid(given)
+            if session.context_filters is not None:
+                given = session.context_filters.admitted_valid(initial.number, given)
             if initial.number in session.folds:
                 self._folds.take_valid(session, initial.number, given, last=False)
                 given = []

@@ -158,6 +158,7 @@ class ConnectionPoint:
         parts.session_receiver.step()
         parts.initial_delivery.find()
         parts.notification_writer.flush()
+        parts.contexts.step()
         portion = parts.journal.take()
         if portion is not None:
             shared.out.append(portion)
@@ -168,6 +169,7 @@ class ConnectionPoint:
 
     def _retire(self, epoch: int) -> None:
         """Take note that a view change is over; if this connection point is not in the new view, send all it owes."""
+        self.parts.barrier.former = None
         self._shared.out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._shared.view is not None and self._shared.slot not in self._shared.view.connection_points:
             self._end_round()  # what was gathered is owed as well

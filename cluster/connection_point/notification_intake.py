@@ -125,6 +125,8 @@ class NotificationIntake:
                     chunk = session.guard.admitted(chunk)
                 if session.durable is not None and len(chunk):
                     self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
+                if session.context_filters is not None and len(chunk):
+                    chunk = session.context_filters.admitted(chunk)
                 if subscriptions.initials and len(chunk):
                     chunk = admitted(chunk, subscriptions.initials)
                 if session.folds and len(chunk):

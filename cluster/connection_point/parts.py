@@ -9,6 +9,8 @@ from cluster.connection_point.authentication import Authentication
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.connections import Connections
+from cluster.connection_point.context.barrier import MatcherBarrier
+from cluster.connection_point.context.switching import ContextSwitching
 from cluster.connection_point.detached_publishers import DetachedPublishers
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
@@ -94,10 +96,22 @@ class Parts:
         )
 
         # What clients subscribe to, and what they are sent.
-        self.subscription_intake = SubscriptionIntake(
-            shared, changes, journal, durable_sessions, receive_permissions, departure, validity, folds
-        )
         self.filter_work = FilterWork(shared)
+        self.barrier = MatcherBarrier(shared, changes, sessions)
+        contexts = self.contexts = ContextSwitching(
+            shared,
+            receive_permissions.limits,
+            changes,
+            self.barrier,
+            journal,
+            validity,
+            self.filter_work,
+            departure,
+            folds,
+        )
+        self.subscription_intake = SubscriptionIntake(
+            shared, changes, journal, durable_sessions, receive_permissions, departure, validity, folds, contexts
+        )
         self.filter_judge = FilterJudge(shared)
         self.initial_delivery = InitialDelivery(shared, journal, validity, folds)
         self.notification_intake = NotificationIntake(shared, journal, folds)

@@ -22,6 +22,7 @@ import msgspec
 
 from cluster.config import Config
 from cluster.connection_point.changes import Changes
+from cluster.connection_point.context.filters import Filing
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.guard import CLOCKS_US, Guard
@@ -29,15 +30,12 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
 from cluster.language import Filter, FilterLimits, encode_normal, parse
-from cluster.language.normal import NULL, Kinds, NormalForm
+from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.gate import owner_of
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
-NOTHING: NormalForm = ((Kinds("", NULL),),)
-"""Matches no publication, as no attribute has an empty name. For a subscription of which its user may receive nothing
-any more: it stays open, as the permission may change again."""
 RENEWED_AT_ONCE = 10
 RENEWED_BYTES = 10_000
 """Normal forms that are worked out in a round, as far as the last one does not go over the bytes: about a millisecond,
@@ -81,6 +79,9 @@ class ReceivePermissions:
         be worked out."""
         form = session.subscriptions.held[number].normal_form
         assert form is not None, "a closed subscription"
+        if session.context_filters is not None and number in session.context_filters.by_number:
+            exact = Filing(session.context_filters.exact(number))
+            return encode_normal(exact.form(EVERYTHING_ALLOWED, self.limits) or NOTHING)
         if session.permission.unrestricted_receive:
             return form
         try:
@@ -169,15 +170,12 @@ class ReceivePermissions:
             self._await(session, session.subscriptions.closing.get(number, 0))
             return 0
         spelling = session.spelling(number)
-        form = self._renewed_form(session, spelling, held.normal_form)
-        change = held
-        if form != held.normal_form:
-            change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, form)
-            session.subscriptions.held[number] = change
-            if session.durable is not None:
-                session.durable.renew(number, form)
-            self._changes.send(session.access_point, [change])
-        self._await(session, change.change)
+        with_names = session.context_filter(number)
+        if with_names is None:
+            form = self._renewed_form(session, spelling, held.normal_form)
+        else:
+            form = with_names.filed_form(session.permission, self.limits)
+        self._await(session, self._changes.renew(session, number, form))
         return len(spelling) + len(form)
 
     def _renewed_form(self, session: Session, spelling: str, former: bytes) -> bytes:

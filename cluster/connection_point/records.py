@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from cluster.connection_point.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.guard import Guard
 from cluster.connection_point.publish_permissions import RefusedPublications
 from cluster.connection_point.queue.outbox import Outbox, Position
 from cluster.connection_point.valid.initial import Initial
+from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
@@ -242,6 +244,8 @@ class Session:
     folds:       by number, the subscriptions that have a rule.
     receives:    `folded_under` of a session that is not durable.
     knows_folds: the client understands what rules tell.
+    context:     the values of `$names`; changed in place, as folds and `durable` hold the same dict.
+    context_filters: its filters with such names; None for a client that has never used a context.
     moved:       it has all its subscriptions at another connection point too, and waits here for what is underway.
     arrived:     all of that is in its outbox.
     """
@@ -265,6 +269,8 @@ class Session:
     receives: str | None = None
     knows_folds: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
+    context: dict[str, Scalar] = field(default_factory=dict)
+    context_filters: ContextFilters | None = None
     moved: bool = False
     arrived: bool = False
 
@@ -290,6 +296,10 @@ class Session:
     def has_room(self) -> bool:
         """Whether everything that is queued is within the queue's limit."""
         return self.admits(self.outbox.end if self.durable is None else self.durable.last)
+
+    def context_filter(self, number: int) -> ContextFilter | None:
+        """Return a subscription's filter if it has `$names`."""
+        return None if self.context_filters is None else self.context_filters.by_number.get(number)
 
     def admits(self, position: Position) -> bool:
         """Tell whether what was queued up to the position is within the queue's limit."""

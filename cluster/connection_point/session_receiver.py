@@ -30,6 +30,7 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.sessions import Sessions
 from cluster.connection_point.shared import Shared
 from cluster.connection_point.valid.validity import Validity
+from cluster.language.context import Context
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -178,14 +179,15 @@ class SessionReceiver:
             for number, filter, policy, normal_form in message.subscriptions:
                 arrival.subscriptions[number] = HeldSubscription(filter, policy, normal_form)
             if message.last:
-                self._open(client_id, arrival)
+                self._open(client_id, arrival, message.context)
                 return
         self._answer(sender, arrival.handover, client_id, "next", arrival.place)
 
-    def _open(self, client_id: str, arrival: ArrivingSession) -> None:
+    def _open(self, client_id: str, arrival: ArrivingSession, context: Context) -> None:
         assert self._shared.view is not None, "a session before a view"
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
+        durable.context.update(context)
         durable.arrive(arrival.after, arrival.source, arrival.handover, arrival.subscriptions)
         key = client_key(self._shared.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._shared.view, key))

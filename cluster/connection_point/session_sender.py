@@ -189,7 +189,16 @@ class SessionSender:
                 size = 0
         after, last = durable.after(), len(portions) - 1
         hand.pieces = [
-            BringSession(hand.handover, durable.client_id, self.frozen, after, place, place == last, portion)
+            BringSession(
+                hand.handover,
+                durable.client_id,
+                self.frozen,
+                after,
+                place,
+                place == last,
+                portion,
+                context=dict(durable.context),
+            )
             for place, portion in enumerate(portions)
         ]
         hand.held = False

@@ -88,6 +88,7 @@ class Sessions:
                 self._shared.flow.flight_bytes,
                 session.client_id if is_renamed else "",
                 replaces=True,
+                context=session.context,
             ),
         )
         for held in _portions(listed, self._shared.limits.frame_bytes):

@@ -6,6 +6,7 @@ from functools import partial
 
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
+from cluster.connection_point.context.switching import ContextSwitching
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.folds import Folds
@@ -46,9 +47,11 @@ class SubscriptionIntake:
         client_departure: ClientDeparture,
         validity: Validity,
         folds: Folds,
+        contexts: ContextSwitching,
     ) -> None:
         self._shared = shared
         self._folds = folds
+        self._contexts = contexts
         self._changes = changes
         self._journal = journal
         self._durable_sessions = durable_sessions
@@ -87,7 +90,11 @@ class SubscriptionIntake:
             queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
             policy = policy_of(queue_policy, limits)
             filter, rule = self._folds.read(session, frame, limits)
-            normal_form = self._receive_permissions.normal_form(filter, session.permission)
+            with_names = self._contexts.read(session, frame.number, filter)
+            if with_names is None:
+                normal_form = self._receive_permissions.normal_form(filter, session.permission)
+            else:
+                normal_form = with_names.filed_form(session.permission, limits)
         except PolicyError as error:
             self._shared.write(
                 session, frames.Refused(frame.request, error.code, error.reason, error.position, error.limit)
@@ -119,6 +126,8 @@ class SubscriptionIntake:
             initial = Initial(frame.number, normal_form)
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
+        if with_names is not None:
+            self._contexts.open(session, frame.number, with_names, valid=valid)
         return cost + max(len(normal_form) // 10, MERGE_US * (Work.merges - merges))
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
@@ -173,6 +182,7 @@ class SubscriptionIntake:
             if closed is not None and closed not in subscriptions.held:
                 subscriptions.live[closed] = False
                 self._folds.close(session, closed)
+                self._contexts.close(session, closed)
                 subscriptions.initials.pop(closed, None)  # not before: until here what was given may still come live
                 subscriptions.closed_any = subscriptions.closed_now = True
                 self._shared.touched[change.session] = session

@@ -58,6 +58,7 @@ class ViewChanges:
         if shared.next is not None and shared.next.epoch == epoch:
             view = shared.next
             shared.view, shared.next = view, None
+            self._parts.barrier.former = former
         if former.access_points != view.access_points:
             self._parts.forwarder.send_all()
             for slot in sorted({*former.access_points, *view.access_points}):
@@ -88,6 +89,7 @@ class ViewChanges:
         parts.resident_sessions.count_anew()
         parts.forwarder.void()
         parts.changes.void()
+        parts.barrier.former = None
         parts.client_departure.void()
         parts.publication_intake.void()
         parts.notification_intake.void()

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.connection_point.queue.recent import Recent, columns_of, look
+from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 
 if TYPE_CHECKING:
@@ -92,6 +93,11 @@ def _subscriber(
         }
         if number in session.folds and (query := session.folds[number].query) is not None:
             facts["subscription"]["rule"] = query.text
+        names = names_in(f"{session.spelling(number)} {facts['subscription'].get('rule', '')}")
+        if names:
+            facts["subscription"]["context"] = {name: session.context.get(name) for name in names}
+        if names and session.context_filters is not None:
+            facts["subscription"]["context_us"] = session.context_filters.changed_us
     if question.publisher:
         facts["notification"] = _notification(question, recent, session) or _folded(question, session, now_us)
     return facts

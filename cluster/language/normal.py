@@ -93,3 +93,7 @@ Conjunction = tuple[AnyAtom, ...]
 NormalForm = tuple[Conjunction, ...]
 """At least one conjunction. An empty conjunction always holds. Atoms are sorted by attribute; at most one Interval,
 one StringInterval, one Kinds and one plain Member for an attribute in a conjunction."""
+
+NOTHING: NormalForm = ((Kinds("", NULL),),)
+"""Matches no publication, as no attribute has an empty name. For a subscription that stays open though it cannot match
+at present, as its user's permission or its client's context may change again."""

@@ -17,6 +17,7 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     after:    the receiver numbers the notifications that come from here on.
     place:    the number of this piece, from 0 on. last: whether it is the last one.
     subscriptions: (number, filter, policy, normal form) of each.
+    context:  the values of the `$names` in them.
     """
 
     handover: int
@@ -26,6 +27,7 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     place: int
     last: bool
     subscriptions: list[tuple[int, str, str, bytes]]
+    context: dict[str, bool | int | float | str] = {}
 
 
 class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):

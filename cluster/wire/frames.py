@@ -11,6 +11,7 @@ Conversation:
     Publish(first_sequence, ...)     ->
                                      <-   Acknowledged(upto, window, ...)   cumulative; also the publisher's credit
     Subscribe / Unsubscribe          ->
+    SetContext                       ->                             the values of `$names` in its subscriptions
                                      <-   Done(request) or Refused(request, ...)
                                      <-   Notify(...)               many notifications in columns
     Consumed(count)                  ->                             cumulative; the subscriber's credit
@@ -265,6 +266,17 @@ class TellAgain(Frame, frozen=True, array_like=True, tag=13, gc=False):
     number: int
 
 
+class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
+    """Change the values of `$names`, in all of the client's subscriptions at once. Only if Welcome has a `context`.
+
+    values: by name, without the dollar sign; nil removes one. whole: names that are left out are removed too.
+    """
+
+    request: int
+    values: dict[str, bool | int | float | str | None]
+    whole: bool = False
+
+
 # From the connection point --------------------------------------------------------------------------------
 
 
@@ -284,6 +296,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     flight_bytes: how many bytes of notifications may be sent that the client has not reported as consumed.
     client_id:    the client id that counts, if it is not the one in Hello; else "".
     replaces:     whether the connection point knows replacing keys.
+    context:      the values that the session has; None if the connection point does not know SetContext.
     """
 
     version: int
@@ -304,6 +317,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     flight_bytes: int = 1 << 20
     client_id: str = ""
     replaces: bool = False
+    context: dict[str, bool | int | float | str] | None = None
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
@@ -463,6 +477,7 @@ class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
 
     They come after its Done and before any Notify, those of a publisher's instance in their order. Those of several
     subscriptions may alternate. Each counts as a notification for Consumed.
+    After a SetContext more may come: those that the subscription matches with the new values.
 
     last: whether these are the last ones; such a frame may be empty.
     runs, run, sequence, lengths, payload: as in Notify.
@@ -543,6 +558,7 @@ ClientFrame = (
     | PublishAgain
     | Judge
     | TellAgain
+    | SetContext
 )
 ServerFrame = (
     Welcome

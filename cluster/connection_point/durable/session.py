@@ -47,6 +47,7 @@ from cluster.connection_point.journal import (
 )
 from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.connection_point.valid.initial import Initial
+from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import Column
@@ -111,6 +112,10 @@ class DurableSession:
         self.expires_s = config.expires_s
         self._expires_s_max = config.expires_s_max
         self.subscriptions: dict[int, HeldSubscription] = {}
+        self.context: dict[str, Scalar] = {}
+        """The values of the `$names` in its subscriptions."""
+        self.context_valid: set[int] = set()
+        """The subscriptions that are given valid publications whenever these values change."""
         self.detached_ms: int | None = None
         """Since when there is no connection; None while there is one, or until the first Tick after a restart."""
         self._journal = journal
@@ -141,6 +146,7 @@ class DurableSession:
         session.name = state.name or saved.session
         session.is_owned, session.receives = state.owned, state.receives
         session.mqtt = state.mqtt
+        session.context = state.context
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
         session.frozen = state.frozen_to is not None
         if state.moved:
@@ -297,7 +303,7 @@ class DurableSession:
         self._journal.write(SaveSubscription(self.number, number, *held))
 
     def renew(self, number: int, normal_form: bytes) -> None:
-        """Note a subscription's new normal form, as what its user may receive has changed."""
+        """Note a subscription's new normal form, as its user's permission or its context has changed."""
         self.hold(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
     def own(self) -> None:
@@ -401,6 +407,9 @@ class DurableSession:
     def _resume_places(self, state: SavedState) -> None:
         if self._places.resume(state.places, state.given, self.subscriptions):
             self._changed()
+        self.context_valid.update(self.subscriptions.keys() & state.context_valid)
+        for number in self.context_valid & self.serving.keys():
+            self.serving[number].live_has_gaps = True
 
     # The connection ----------------------------------------------------------------------------------------------
 
@@ -616,6 +625,8 @@ class DurableSession:
             self.is_owned,
             self.receives,
             mqtt=self.mqtt,
+            context=self.context,
+            context_valid=sorted(self.context_valid),
         )
 
     def on_disk(self, receipt: Any) -> None:

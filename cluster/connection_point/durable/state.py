@@ -23,6 +23,7 @@ class SavedState(msgspec.Struct, array_like=True):
              a notification may be on disk both in the queue and on the shelf.
     owned:   see DurableSession.is_owned. receives: see DurableSession.receives.
     mqtt:    packet identifiers and will of an MQTT client.
+    context, context_valid: see DurableSession.
     """
 
     client_id: str
@@ -45,6 +46,8 @@ class SavedState(msgspec.Struct, array_like=True):
     owned: bool = False
     receives: str | None = None
     mqtt: MqttState | None = None
+    context: dict[str, bool | int | float | str] = {}
+    context_valid: list[int] = []
 
     @property
     def sent(self) -> int:

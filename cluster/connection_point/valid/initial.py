@@ -62,6 +62,8 @@ class Initial:
         self.normal_form = normal_form
         self.upto: Key | None = None
         self.asking = False
+        self.live_has_gaps = False
+        """After a change of context: what follows a live publication may have been matched with the old values."""
         self.parts: dict[int, PartialAnswer] = {}
         self._live_from: dict[Origin, int] = {}
         self._given: dict[Origin, set[int]] = {}
@@ -128,7 +130,7 @@ class Initial:
                     continue
                 if contested:
                     self._newest[first.key] = first.version
-            if self._live_from.get(key[:2], key[2] + 1) <= key[2]:
+            if not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]:
                 passed.append(first)
                 continue
             if not first.settled:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime
-import typing
+import inspect
 from typing import Any
 
 import pytest
@@ -167,8 +167,7 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     needed = {word for word, kind in known.__annotations__.items() if "Required[" in str(kind)}
     assert needed == {rule, *NEEDED.get(rule, ())}
     assert set(known.__annotations__) == {rule, *OPTIONS[rule], "ordered", "at", "late"}
-    offered = [str(one.__annotations__.get("rule")) for one in typing.get_overloads(SubscribeMethod.__call__)]
-    assert offered.count(f"Unpack[keywords.{name}]") == 1
+    assert inspect.getsource(SubscribeMethod).count(f"Unpack[keywords.{name}]") == 1
 
 
 @pytest.mark.parametrize(
