@@ -52,7 +52,8 @@ def prepare_process() -> None:
     # Nothing on the data path makes reference cycles; a collection only costs delay.
     gc.collect()
     gc.freeze()
-    gc.set_threshold(100_000, 20, 20)
+    # The youngest objects are few enough to be looked through in some milliseconds, while thousands of clients log in.
+    gc.set_threshold(20_000, 100, 20)
 
 
 def _take_normal_priority() -> None:

@@ -15,6 +15,7 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.sweep import Sweep
 from cluster.connection_point.valid.initial import Initial, frame_of
 from cluster.connection_point.valid.validity import PIECE, Validity
 from cluster.messages import ValidPublication
@@ -23,12 +24,16 @@ SERVED_AT_ONCE = 16
 """Subscriptions of one session that are given valid publications at the same time; for each, a piece from every
 connection point may be held here."""
 
+FORGETTING_MS = 20_000
+"""Within this time `forget_given` visits all sessions, however many they are."""
+
 
 class InitialDelivery:
     """Gives valid publications to the subscriptions in `Session.serving`."""
 
     def __init__(self, shared: Shared, journal: Journal, validity: Validity, folds: Folds) -> None:
         self._shared = shared
+        self._sweep = Sweep(shared.sessions, FORGETTING_MS)
         self._journal = journal
         self._validity = validity
         self._folds = folds
@@ -142,9 +147,9 @@ class InitialDelivery:
             return session.durable.marks.upto
         return self._shared.watermarks.upto
 
-    def forget_given(self) -> None:
-        """Forget given publications that can't come a second time, live, any more."""
-        for session in [one for one in self._shared.sessions.values() if one.subscriptions.initials]:
+    def forget_given(self, elapsed_ms: int) -> None:
+        """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""
+        for session in self._sweep.portion(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
                     del session.subscriptions.initials[number]

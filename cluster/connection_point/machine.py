@@ -130,7 +130,11 @@ class ConnectionPoint:
             case _:
                 pass
         out = self._turn()
-        return self._mqtt.carry(out) if self._mqtt.is_busy else out
+        if self._mqtt.is_busy:
+            out = self._mqtt.carry(out)
+            if type(event) is Drained and parts.notification_writer.has_more():
+                out.append(Again())  # what is written with QoS 0 frees credit at once, without a word of the client
+        return out
 
     def _read(self, reads: list[ClientBytes]) -> None:
         for read in reads:
@@ -182,7 +186,7 @@ class ConnectionPoint:
         else:
             self._shared.time_us += 1000 * (now_ms - former_ms)
         if now_ms // FORGET_MS != former_ms // FORGET_MS:
-            parts.initial_delivery.forget_given()
+            parts.initial_delivery.forget_given(FORGET_MS)
             parts.durable_sessions.publish_wills()
             parts.publication_intake.credit.tidy()
             parts.filter_work.tidy()

@@ -198,7 +198,7 @@ class MqttClients:
         result: list[Instruction] = []
         while True:
             for instruction in out:
-                if isinstance(instruction, SendClient | CloseClient | PauseClient | ResumeClient):
+                if isinstance(instruction, (SendClient, CloseClient, PauseClient, ResumeClient)):
                     client = self.clients.get(instruction.connection)
                     if client is not None:
                         self._instructed(client, instruction, result)

@@ -204,8 +204,13 @@ class NotificationIntake:
 
     def release(self, session: Session, *, everything: bool = False) -> None:
         """Let go of the tokens whose notifications have found their place in the session's queue."""
-        while session.holds and (everything or session.admits(session.holds[0][0])):
-            self._let_go(session.holds.popleft()[1])
+        released = 0
+        for position, tokens in session.holds:
+            if not everything and not session.admits(position):
+                break
+            self._let_go(tokens)
+            released += 1
+        del session.holds[:released]
         if not session.holds:
             session.stalled_ms = None
 

@@ -53,6 +53,11 @@ class NotificationWriter:
     def _is_due(self, session: Session) -> bool:
         return session.told_ms is None or self._shared.now_ms - session.told_ms >= DROPS_TOLD_MS
 
+    def has_more(self) -> bool:
+        """Tell whether notifications wait in a session that was touched since the last `flush`."""
+        touched = self._shared.touched.values()
+        return any((one.outbox if one.durable is None else one.durable).queued for one in touched)
+
     def flush(self) -> None:
         """Write what there is for the sessions that were touched in this round."""
         shared = self._shared

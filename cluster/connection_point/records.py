@@ -262,7 +262,7 @@ class Session:
     publications: ClientPublications = field(default_factory=ClientPublications)
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
-    holds: deque[tuple[Position, list[tuple[int, int]]]] = field(default_factory=deque)
+    holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
     stalled_ms: int | None = None
     told_ms: int | None = None
     folds: dict[int, FoldedSubscription] = field(default_factory=dict)

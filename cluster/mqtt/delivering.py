@@ -22,7 +22,7 @@ from cluster.mqtt.rule_results import result_content, result_topic
 from cluster.mqtt.subscribing import Held, Subscribing
 from cluster.mqtt.topics import is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
-from cluster.wire.content import Content, take_content
+from cluster.wire.content import Content, plain_content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
 
 RECEIVE_WINDOW = 1000
@@ -55,10 +55,11 @@ class Delivering:
         for length, count, run, position, mark, facts in zip(
             lengths, matches, runs, positions, marks, told, strict=True
         ):
-            publisher, _, time_us = frame.runs[run]
-            own = numbers[first : first + count]
-            packets = self._packets(publisher, time_us, frame.payload[at : at + length], own, mark, facts)
-            self._exchanges.send(position, packets)
+            attributes = _attributes_of(frame.payload[at : at + length])
+            if count != 1 or mark or facts is not None or not self._send_plain(position, attributes, numbers[first]):
+                publisher, _, time_us = frame.runs[run]
+                own = numbers[first : first + count]
+                self._exchanges.send(position, self._packets(publisher, time_us, attributes, own, mark, facts))
             at += length
             first += count
 
@@ -69,20 +70,43 @@ class Delivering:
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         for length, run in zip(lengths, runs, strict=True):
             publisher, _, time_us = frame.runs[run]
-            packets = self._packets(publisher, time_us, frame.payload[at : at + length], (frame.number,), GIVEN, None)
+            attributes = _attributes_of(frame.payload[at : at + length])
+            packets = self._packets(publisher, time_us, attributes, (frame.number,), GIVEN, None)
             self._exchanges.send(1, packets)
             at += length
         if frame.last:
             self._subscribing.given(frame.number)
 
+    def _send_plain(self, position: int, attributes: dict[str, Any], number: int) -> bool:
+        """Send the usual notification, a device's text for one subscription, with QoS 0; return False for any other.
+
+        The packet is the one that `_packets` would make, in less than half the time.
+        """
+        held = self._subscribing.by_number.get(number)
+        content, topic = plain_content(attributes), attributes.get("topic")
+        if held is None or content is None or not is_topic(topic) or topic[0] == "$":
+            return False
+        (payload, qos, retain), asked, options = content, held.asked, held.options
+        if (qos and options.qos) or options.no_local or self._subscribing.by_text.get(asked.text) is not held:
+            return False
+        if not topic_matches(asked.topic_filter, topic):
+            return False
+        properties = Properties(subscription_identifier=(held.identifier,)) if held.identifier else NO_PROPERTIES
+        retain = retain and options.retain_as_published
+        return self._exchanges.send_plain(
+            position, PublishPacket(asked.echo + topic, payload, 0, retain, False, 0, properties)
+        )
+
     def _packets(
-        self, publisher: str, time_us: int, publication: bytes, numbers: tuple[int, ...], mark: int, facts: Facts | None
+        self,
+        publisher: str,
+        time_us: int,
+        attributes: dict[str, Any],
+        numbers: tuple[int, ...],
+        mark: int,
+        facts: Facts | None,
     ) -> dict[str, PublishPacket]:
         """Return the packets for a notification, named as in `_copies`. mark: as in `Notify.redelivered`."""
-        try:
-            attributes = decode(_attributes, publication)
-        except CodecError:
-            attributes = {}
         topic, content = _message(attributes, publisher)
         by_number = self._subscribing.by_number
         if facts is not None and numbers[0] in by_number:
@@ -141,6 +165,13 @@ class Delivering:
             user_property=content.user_property,
             subscription_identifier=identifiers,
         )
+
+
+def _attributes_of(publication: bytes) -> dict[str, Any]:
+    try:
+        return decode(_attributes, publication)
+    except CodecError:
+        return {}
 
 
 def _message(attributes: dict[str, Any], publisher: str) -> tuple[str, Content]:

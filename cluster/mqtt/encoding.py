@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from typing import assert_never
 
 from cluster.mqtt.fields import write_binary, write_string, write_two, write_variable
@@ -29,6 +30,9 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.properties import write_properties
 from cluster.mqtt.reasons import RETURN_CODES, Reason, ViolationError
+
+_short_head = struct.Struct(">BBH").pack
+"""A first byte, a length below 128, and a two byte integer."""
 
 
 def encode(packet: Packet, version: int) -> bytes:
@@ -85,16 +89,19 @@ def encode_publish(packet: PublishPacket, version: int) -> bytes:
     if len(topic) > 65_535:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a topic of {len(topic)} bytes; MQTT carries 65535")
     qos = packet.qos
-    head = len(topic).to_bytes(2, "big") + topic
-    if qos:
-        head += packet.packet_id.to_bytes(2, "big")
+    body = topic + write_two(packet.packet_id) if qos else topic
     if version == 5:
-        head += b"\0" if packet.properties is NO_PROPERTIES else write_properties(packet.properties, PacketType.PUBLISH)
+        body += b"\0" if packet.properties is NO_PROPERTIES else write_properties(packet.properties, PacketType.PUBLISH)
     first = 0x30 | packet.duplicate << 3 | qos << 1 | packet.retain
-    size = len(head) + len(packet.payload)
+    size = 2 + len(body) + len(packet.payload)
     if size < 128:
-        return bytes((first, size)) + head + packet.payload
-    return bytes((first,)) + write_variable(size) + head + packet.payload
+        return _short_head(first, size, len(topic)) + body + packet.payload
+    return bytes((first,)) + write_variable(size) + write_two(len(topic)) + body + packet.payload
+
+
+def encode_plain_puback(packet_id: int) -> bytes:
+    """Return the bytes of a PUBACK for success, which are the same in all versions."""
+    return _short_head(0x40, 2, packet_id)
 
 
 def encode_refusal(broken: BrokenStream, version: int, *, connected: bool) -> bytes:

@@ -108,6 +108,14 @@ class Exchanges:
         self._end_earlier(earlier, notification)
         self._send_waiting()
 
+    def send_plain(self, position: int, packet: PublishPacket) -> bool:
+        """Send a notification's only packet, of QoS 0; return False if it needs `send`, to end an earlier exchange."""
+        if position in self._earlier:
+            return False
+        self.write(packet)
+        self._done.append(position)
+        return True
+
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
         """End exchanges whose PUBLISH is not sent again. The client may hold an identifier of QoS 2 until PUBREL."""
         for packet_id in earlier.values():

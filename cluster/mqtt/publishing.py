@@ -11,11 +11,11 @@ connection point.
 from __future__ import annotations
 
 import struct
-from collections import deque
 from hashlib import sha256
 
 import msgspec
 
+from cluster.mqtt.encoding import encode_plain_puback
 from cluster.mqtt.link import RECEIVE_MAXIMUM, Link, Settings
 from cluster.mqtt.packets import (
     NO_PROPERTIES,
@@ -50,6 +50,7 @@ _length = struct.Struct("<I").pack
 DIRECT_BYTES = 2048
 """The longest payload that takes the direct path, on which a client does not wait for its turn."""
 
+_ACCEPTED = Reason.SUCCESS, ""
 _BROKERS_OWN = ("$SYS/", "$share/")
 _REFUSED = Reason.NOT_AUTHORIZED, ""
 """What begins like this is the broker's own, and the answer to a client that publishes there."""
@@ -98,7 +99,7 @@ class Publishing:
         self._next = 1
         self._window_upto = self._window_bytes = 0
         self._acknowledged = 0
-        self._unanswered: deque[_Unanswered] = deque()
+        self._unanswered: list[_Unanswered] = []
         self._outcomes: dict[int, tuple[Reason, str]] = {}
         self._clearing: set[int] = set()
         self._underway_bytes = 0
@@ -183,14 +184,14 @@ class Publishing:
         link, qos, sequence = self._link, packet.qos, self._next
         if link.direct is None or link.to_broker or qos == 2 or self._numbered >= RECEIVE_MAXIMUM:
             return False
-        if not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$":
+        if not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$" or self._repeating is not None:
             return False
         try:
             data = self._pack(packet)
         except ViolationError:
             return False
         size = len(data)
-        valid_ms, key = _validity(packet)
+        valid_ms, key = _validity(packet) if packet.retain else (0, "")
         acknowledge = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE
         frame = Publish(sequence, acknowledge, _length(size), data, valid_ms, 0, [key] if key else [])
         if not self._has_credit(size) or not link.direct.publish(frame, link.now_us):
@@ -229,7 +230,7 @@ class Publishing:
         else:
             carried = content_attributes(_content(packet), settings.string_bytes)
         if len(carried) < settings.attributes:
-            data = _encode({**carried, **self._payloads.attributes(packet.topic, packet.payload, len(carried))})
+            data = _encode(carried | self._payloads.attributes(packet.topic, packet.payload, len(carried)))
             if len(data) <= settings.publication_bytes:
                 return data
             data = _encode({**carried, "topic": packet.topic})
@@ -286,18 +287,22 @@ class Publishing:
         self._answer()
 
     def _answer(self) -> None:
-        while self._unanswered:
-            one = self._unanswered[0]
+        answered = 0
+        for one in self._unanswered:
             if one.sequence > self._acknowledged or one.clearing in self._clearing:
-                return
-            self._unanswered.popleft()
+                break
+            answered += 1
             self._underway_bytes -= one.size
-            reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, (Reason.SUCCESS, ""))
+            reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, _ACCEPTED)
             if one.qos == 1:
                 self._numbered -= 1
-                self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
+                if reason:
+                    self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
+                else:
+                    self._link.to_client.append(encode_plain_puback(one.packet_id))
             elif one.qos == 2:
                 self._write_pubrec(one.packet_id, reason, text)
+        del self._unanswered[:answered]
 
     def _write_pubrec(self, packet_id: int, reason: Reason, text: str) -> None:
         self._link.write(PubrecPacket(packet_id, reason, self._link.explained(text)))

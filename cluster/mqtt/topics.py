@@ -62,7 +62,9 @@ def check_topic_filter(topic_filter: str) -> None:
 
 
 def topic_matches(topic_filter: str, topic: str) -> bool:
-    """Tell whether a valid topic filter matches a topic; slow and obvious, as section 4.7 of the standard says it."""
+    """Tell whether a valid topic filter matches a topic, as section 4.7 of the standard says it."""
+    if topic_filter == topic or (topic_filter[-2:] == "/#" and topic.startswith(topic_filter[:-1])):
+        return True
     if topic.startswith("$") and topic_filter[0] in "+#":
         return False  # [4.7.2-1]
     wanted, levels = topic_filter.split("/"), topic.split("/")

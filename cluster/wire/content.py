@@ -88,14 +88,20 @@ def payload_attributes(
     return {f"{CONTENT}{number or ''}": piece for number, piece in enumerate(pieces)}
 
 
+def plain_content(attributes: dict[str, Any]) -> tuple[bytes, int, bool] | None:
+    """Return payload, QoS and retain flag of the usual content, a short text without properties; else None."""
+    text = attributes.get(CONTENT)
+    if type(text) is not str or _CONTINUED in attributes or (head := _PLAIN_HEADS.get(text[:2])) is None:
+        return None
+    return text[2:].encode(), head[0], head[1]
+
+
 def take_content(attributes: dict[str, Any]) -> Content | None:
     """Remove the attributes that carry a content, and return it; None for a publication without one, or with something
     under these names that is none."""
     text = attributes.pop(CONTENT, None)
     if text is None:
         return None
-    if type(text) is str and _CONTINUED not in attributes and (plain := _PLAIN_HEADS.get(text[:2])) is not None:
-        return Content(payload=text[2:].encode(), qos=plain[0], retain=plain[1])
     number = 1
     while (more := attributes.pop(f"{CONTENT}{number}", None)) is not None:
         text = f"{text}{more}"
