@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from actors.web import guard, history
+from actors.web.console import routes as console
 from actors.web.site import Site
 
 BODY_BYTES = 64 << 10
@@ -21,6 +22,7 @@ def make_app(site: Site) -> web.Application:
     app = web.Application(client_max_size=BODY_BYTES)
     guard.install(app, site.config.web)
     history.install(app, site)
+    console.install(app, site)
     app.router.add_get("/{digest:[0-9a-f]{12}}/{name:.+}", site.files.asset)
     return app
 

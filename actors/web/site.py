@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from actors.web.files import PageFiles
+from cluster.admin import Admin
 from cluster.client import Client
 from cluster.config import Config
 
@@ -16,10 +17,12 @@ class Site:
 
     connect: returns a client of the cluster for `async with`, logged in as `web.user` if the cluster has users. Raises
              KittiwakeError while the cluster is not up.
+    admin:   whom the console asks; None for the coordinator that the run file names.
     local:   whether the cluster's data directory is on this machine. Without it there is no console.
     """
 
     config: Config
-    connect: Callable[[], Client]
+    connect: Callable[..., Client]
     local: bool = True
+    admin: Admin | None = field(default=None, kw_only=True)
     files: PageFiles = field(default_factory=PageFiles)

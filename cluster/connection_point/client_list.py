@@ -83,6 +83,8 @@ _AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
 def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, Any]:
     connection = None if session.connection is None else shared.connections.get(session.connection)
     publications_per_s, notifications_per_s = session.traffic.rates or (None, None)
+    reads = connection is not None and connection.full_ms is None
+    queue = session.outbox if session.durable is None else session.durable
     row = {
         "client_id": session.client_id,
         "client": session.key,
@@ -90,14 +92,15 @@ def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, A
         "connection_point": shared.slot,
         "address": None if connection is None else connection.address,
         "connected": connection is not None,
-        "reads": connection is not None and connection.full_ms is None,
+        "reads": reads,
+        "behind": connection is not None and queue.queued > 0 and not (reads and queue.has_credit()),
         "durable": session.durable is not None,
         "holds_publishers": bool(session.holds),
         "subscriptions": len(session.subscriptions.held),
         "published": session.traffic.published,
         "sent": _sent(session),
         "waiting": _waiting(session),
-        "queued": session.outbox.queued if session.durable is None else session.durable.queued,
+        "queued": queue.queued,
         "dropped": _dropped(session),
         "publications_per_s": publications_per_s,
         "notifications_per_s": notifications_per_s,

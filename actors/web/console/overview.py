@@ -1,0 +1,205 @@
+"""The screens Cluster and Size: pure functions of the coordinator's documents."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from actors.commands.operations import changes, duration, phases
+from actors.commands.options import plural
+from actors.commands.top_view import OVERLOADED
+from cluster.admin import Document
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS
+
+LOSSES: Final = {
+    "dropped_oldest": "Notifications dropped from a full queue, the oldest first",
+    "dropped_newest": "Notifications dropped at a full queue, the newest first",
+    "dropped_quota": "Notifications beyond a durable session's quota",
+    "dead_letters": "Notifications given up after too many deliveries",
+    "slow_disconnected": "Clients disconnected for being too slow",
+    "rejected": "Publications refused as malformed or not permitted",
+    "abandoned": "Unacknowledged publications abandoned in a crash",
+    "output_lost": "Rows of the matched output not written, as the disk was full",
+}
+"""By the slices' counters. What `latest_per_key` replaces is no loss: the subscriber has asked for the newest alone."""
+RECENT_S: Final = 60
+SLICES_SHOWN: Final = 12
+CHANGES_SHOWN: Final = 20
+
+
+class LoadSample(NamedTuple):
+    """The cluster at one moment; without values if the coordinator did not answer.
+
+    slices, use: by layer, how many slices there are, and the share of time in which the busiest one works.
+    losses:      the counters of LOSSES, by counter, slot and incarnation.
+    """
+
+    at_s: float
+    publications_per_s: float | None
+    notifications_per_s: float | None
+    slices: Counter[str]
+    use: dict[str, float | None]
+    losses: Counter[tuple[str, int, int]]
+
+
+def sample_of(status: Document | None, at_s: float) -> LoadSample:
+    """Return what is remembered of a status."""
+    if status is None:
+        return LoadSample(at_s, None, None, Counter(), {}, Counter())
+    layers = status["measures"]["layers"]
+    losses = {
+        (name, member["slot"], member["incarnation"]): count
+        for member in status["members"]
+        for name, count in member.get("counters", {}).items()
+        # Other layers count the refused publications as well.
+        if count and name in LOSSES and (member["layer"] == CONNECTION_POINT or name == "output_lost")
+    }
+    return LoadSample(
+        at_s,
+        layers[CONNECTION_POINT]["publications_per_s"],
+        layers[CONNECTION_POINT]["notifications_per_s"],
+        Counter(member["layer"] for member in status["members"]),
+        {layer: measures["useful_share_max"] for layer, measures in layers.items()},
+        Counter(losses),
+    )
+
+
+def cluster_screen(
+    status: Document, clients: Sequence[Document] | None, samples: Sequence[LoadSample], now_s: float
+) -> Document:
+    """Return the screen Cluster. clients: those for which most waits; None if a connection point did not answer."""
+    now, measures = sample_of(status, now_s), status["measures"]
+    earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
+    total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
+    findings = [*_slice_findings(status), *_client_findings(clients, recent)]
+    return {
+        "findings": sorted(findings, key=lambda finding: finding["level"] != "bad"),
+        "publications_per_s": now.publications_per_s,
+        "notifications_per_s": now.notifications_per_s,
+        "delay_ms": measures["notification_delay_ms"],
+        "clients": status["sessions"],
+        "durable_sessions": status["durable_sessions"],
+        "books": measures["books"],
+        "layers": [_layer(layer, status) for layer in DATA_LAYERS],
+        "losses": [{"what": LOSSES[name], "total": count, "recent": recent[name]} for name, count in total.items()],
+        "operation": None if status["operation"] is None else _operation(status["operation"]),
+    }
+
+
+def size_screen(samples: Sequence[LoadSample], explained: Document | None, operations: Sequence[Document]) -> Document:
+    """Return the screen Size. explained: the autoscaler's document; None without an autoscaler."""
+    entries = [] if explained is None else explained["decisions"]
+    reasons = {one["layer"]: one for one in entries[-1]["decision"]["layers"]} if entries else {}
+    told = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
+    return {
+        "times": [round(one.at_s, 1) for one in samples],
+        "publications_per_s": [one.publications_per_s for one in samples],
+        "notifications_per_s": [one.notifications_per_s for one in samples],
+        "layers": [
+            {
+                "layer": layer,
+                "slices": [one.slices.get(layer) for one in samples],
+                "use": [one.use.get(layer) for one in samples],
+                "why_not_more": reasons.get(layer, {}).get("why_not_more", ""),
+                "why_not_less": reasons.get(layer, {}).get("why_not_less", ""),
+            }
+            for layer in DATA_LAYERS
+        ],
+        "autoscaler": explained and {name: explained[name] for name in ("policy", "mode", "paused", "trouble")},
+        "decisions": [_decision(entry) for entry in reversed(told[-CHANGES_SHOWN:])],
+        "operations": [_operation(operation) for operation in reversed(operations[-CHANGES_SHOWN:])],
+    }
+
+
+def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
+    sums: Counter[str] = Counter()
+    for (name, _, _), count in losses.items():
+        sums[name] += count
+    return sums
+
+
+def _slice_findings(status: Document) -> Iterator[Document]:
+    recovery = status["recovery"]
+    if recovery is not None:
+        replaced = ", ".join(recovery["replaced"]).replace("_", " ") or "the coordinator"
+        phase = f"phase {recovery['phase']}, {duration(recovery['for_ms'])} so far"
+        yield {"level": "bad", "text": f"Deliveries wait while {replaced} is replaced ({phase})."}
+        for name, trouble in recovery["troubles"].items():
+            yield {"level": "bad", "text": f"{name.replace('_', ' ').capitalize()}: {trouble}"}
+    elif status["state"] != "serving":
+        yield {"level": "warn", "text": f"The cluster is {status['state']}."}
+    for layer in DATA_LAYERS:
+        words = layer.replace("_", " ")
+        lost = sum(member["layer"] == layer and member["state"] == "lost" for member in status["members"])
+        use = status["measures"]["layers"][layer]["useful_share_max"] or 0
+        if lost:
+            yield {"level": "bad", "text": f"No answer from {plural(lost, words)}."}
+        elif use > OVERLOADED:
+            yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
+
+
+def _client_findings(clients: Sequence[Document] | None, losses: Counter[str]) -> Iterator[Document]:
+    if clients is None:
+        yield {"level": "bad", "text": "A connection point does not answer when it is asked for its clients."}
+    elif holding := sum(client["holds_publishers"] for client in clients):
+        text = f"Publishers are held up by {plural(holding, 'client')} with a full queue."
+        yield {"level": "warn", "text": text, "see": "clients"}
+    elif behind := sum(client["behind"] for client in clients):
+        yield {"level": "warn", "text": f"Notifications queue up for {plural(behind, 'client')}.", "see": "clients"}
+    for name, count in losses.items():
+        see = {"see": "clients?order=dropped"} if name.startswith(("dropped", "dead")) else {}
+        yield {"level": "warn", "text": f"{LOSSES[name]}: {count:,} in the last minute.", **see}
+
+
+def _layer(layer: str, status: Document) -> Document:
+    """Return a layer with its slices; of many, those that do not serve and the busiest."""
+    slices = [
+        {
+            "slot": member["slot"],
+            "state": member["state"],
+            "subscriptions": member.get("counters", {}).get("subscriptions"),
+            "clients": member.get("counters", {}).get("sessions"),
+            **member.get("measures", {}),
+        }
+        for member in status["members"]
+        if member["layer"] == layer
+    ]
+    slices.sort(key=lambda one: (one["state"] == "serving", -(one.get("useful_share") or 0)))
+    return {
+        "layer": layer,
+        "count": len(slices),
+        "backlog": status["measures"]["layers"][layer]["backlog_messages"],
+        "slices": sorted(slices[:SLICES_SHOWN], key=lambda one: one["slot"]),
+    }
+
+
+def _operation(operation: Document) -> Document:
+    former, wanted = operation["former"], operation["wanted"]
+    resized = [
+        f"{layer.replace('_', ' ')}s {len(former[layer])} → {len(wanted[layer])}"
+        for layer in former
+        if len(former[layer]) != len(wanted[layer])
+    ]
+    kept = ("number", "state", "reason", "groups_moved", "groups_minimum", "entries", "duration_ms")
+    return {
+        "what": (", ".join(resized) or changes(former, wanted)).capitalize(),
+        "phases_ms": list(phases(operation).items()),
+        **{name: operation[name] for name in kept},
+    }
+
+
+def _decision(entry: Document) -> Document:
+    decision = entry["decision"]
+    changed = [one for one in decision["layers"] if one["layer"] in decision["targets"]]
+    if changed:
+        text = ", ".join(f"{one['layer'].replace('_', ' ')}s {one['size']} → {one['target']}" for one in changed)
+    else:
+        text = f"no change: {decision['held']}" if decision["held"] else "all sizes stay"
+    because = [one["why_not_less" if one["target"] > one["size"] else "why_not_more"] for one in changed]
+    return {
+        "at_s": entry["since_s"],
+        "what": text.capitalize(),
+        "outcome": entry["outcome"],
+        "reasons": [reason for reason in (*because, entry["reason"], *decision["notes"]) if reason],
+    }

@@ -1,0 +1,105 @@
+"""The last publications, read from the matched output, and how the page is told of one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
+from cluster.admin import Document
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.language.normal import Value
+from cluster.language.printer import literal_text
+
+if TYPE_CHECKING:
+    from cluster.output.reader import Log
+
+PAGE_ROWS = 5_000
+PAGE_BYTES: Final = 8 << 20
+"""Of the rows that are read at once."""
+ATTRIBUTES_SHOWN: Final = 40
+VALUE_CHARACTERS: Final = 200
+
+_COLUMNS: Final = ["offset", "publisher", "sequence", "time_accepted", *ATTRIBUTE_COLUMNS]
+
+
+class SeenPublication(NamedTuple):
+    """A publication. What is not known of a pasted one is empty or 0. row: slot and offset in the matched output."""
+
+    attributes: Mapping[str, Value]
+    publisher: str = ""
+    sequence: int = 0
+    accepted_us: int = 0
+    row: tuple[int, int] | None = None
+
+    def shown(self) -> Document:
+        """Return it for the page. Values and the sequence are text: JavaScript rounds integers beyond 2**53."""
+        names = islice(sorted(self.attributes), ATTRIBUTES_SHOWN)
+        return {
+            "attributes": [(name, _text(self.attributes[name])) for name in names],
+            "more": max(len(self.attributes) - ATTRIBUTES_SHOWN, 0),
+            "publisher": self.publisher,
+            "sequence": str(self.sequence),
+            "at_s": self.accepted_us / 1e6 or None,
+            "row": self.row,
+        }
+
+
+class Recipients(NamedTuple):
+    """For whom a publication has matched: client ids, and the cluster's ids of their subscriptions."""
+
+    clients: Sequence[str]
+    subscriptions: Sequence[int]
+
+
+async def pages_backwards(
+    config: Config, before: Mapping[int, int] | None = None
+) -> AsyncIterator[tuple[list[SeenPublication], int]]:
+    """Yield the output in pages, the newest first, each with about its size in bytes. A page is of one slot.
+
+    before: by slot, the offset at which an earlier search has stopped. Raises: OutputError, OSError.
+    """
+    log = await asyncio.to_thread(open_output, config)
+    if log is None:
+        return
+    stops = {slot: min((before or {}).get(slot, there.next), there.next) for slot, there in log.slots().items()}
+    while unread := [one for slot, stop in stops.items() for one in log.segments(slot, None, stop)[-1:]]:
+        newest = max(unread, key=lambda segment: segment.time_last_us)
+        slot, row_bytes = newest.slot, max(newest.memory // newest.rows, 1)
+        rows = max(min(PAGE_ROWS, PAGE_BYTES // row_bytes), 1)
+        first = max(stops[slot] - rows, newest.first)
+        page = await _read(log, slot, range(max(first, log.manifest(slot).first), stops[slot]))
+        stops[slot] = first
+        yield sorted(page, key=lambda one: one.row or (), reverse=True), len(page) * row_bytes
+
+
+async def read_row(config: Config, slot: int, offset: int) -> tuple[SeenPublication, Recipients]:
+    """Return one row of the output. Raises KittiwakeError if it is not there."""
+    log = await asyncio.to_thread(open_output, config)
+    offsets = range(offset, offset + 1)
+    if log is not None and slot in log.slots():
+        async for table in tables_of(log, slot, offsets, ["clients", "subscriptions"]):
+            for recipients in table.to_pylist():
+                return (await _read(log, slot, offsets))[0], Recipients(**recipients)
+    raise KittiwakeError(f"the matched output has no row {offset} in slot {slot}")
+
+
+async def _read(log: Log, slot: int, offsets: range) -> list[SeenPublication]:
+    found = []
+    async for table in tables_of(log, slot, offsets, _COLUMNS):
+        publishers, sequences = table["publisher"].to_pylist(), table["sequence"].to_pylist()
+        rows = [(slot, offset) for offset in table["offset"].to_pylist()]
+        times = microseconds_in(table, "time_accepted")
+        publications = map(SeenPublication, attributes_in(table), publishers, sequences, times, rows)
+        found += [one async for one in in_turns(publications)]
+    return found
+
+
+def _text(value: Value) -> str:
+    """Return a value as it is written in a filter."""
+    if isinstance(value, str) and len(value) > VALUE_CHARACTERS:
+        return literal_text(value[:VALUE_CHARACTERS]) + "…"
+    return "null" if value is None else literal_text(value)

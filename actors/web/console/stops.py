@@ -1,0 +1,123 @@
+"""A publication's way to one client as five stops, and where it ended. A pure function of two sources.
+
+The row in the matched output says for whom the publication matched at the time. The connection point says where the
+notification is, as long as it remembers (`cluster/verdict.py`). A stop for which neither has evidence is `unknown`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+from actors.web.console.publications import Recipients, SeenPublication
+from cluster.admin import Document
+
+STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
+
+
+class Way(NamedTuple):
+    """How far a publication has come. stop: the last one of which something is to be said; all before it are passed."""
+
+    stop: str
+    state: Literal["passed", "waiting", "ended", "unknown"]
+    text: str
+
+    def shown(self) -> Document:
+        """Return it for the page, with the state of each stop."""
+        place = STOPS.index(self.stop)
+        later = "unknown" if self.state == "unknown" else "not reached"
+        states = [*["passed"] * place, self.state, *[later] * (len(STOPS) - place - 1)]
+        return {"stops": list(zip(STOPS, states, strict=True)), "state": self.state, "text": self.text}
+
+
+def way_of(publication: SeenPublication, recipients: Recipients | None, client_id: str, why: Document) -> Way:
+    """Return the way to one subscription of a client. recipients: None without a row. why: from `Admin.why`."""
+    traced = _by_trace(publication, why)
+    if traced is not None:
+        return traced
+    if recipients is not None:
+        return _by_row(publication, recipients, client_id, why)
+    return _by_verdict(publication, why)
+
+
+def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
+    """Return the way if the connection point remembers the notification."""
+    subscriber = why.get("subscriber") or {}
+    trace, subscription = subscriber.get("notification"), subscriber.get("subscription")
+    if trace is None or (subscription is not None and subscription["number"] not in trace["numbers"]):
+        return None
+    if publication.accepted_us not in (0, trace["taken_us"]):
+        return None  # another publication: a publisher that is restarted uses its sequences again
+    match trace["state"]:
+        case "consumed":
+            return Way("consumed", "passed", "The client got it, and has reported it as consumed.")
+        case "sent":
+            return Way("consumed", "waiting", "It was sent to the client, which has not reported it as consumed yet.")
+        case "dropped":
+            return Way("queued", "ended", f"It was dropped from the client's queue by the policy {trace['reason']}.")
+        case "folded":
+            return Way("queued", "ended", f"The subscription's rule took it and told nothing: {trace['detail']}.")
+        case _:
+            return Way("delivered", "waiting", f"It waits in a queue of {subscriber['queued']:,}{_delay(subscriber)}.")
+
+
+def _delay(subscriber: Document) -> str:
+    if not subscriber["connected"]:
+        return ", because the client is not connected"
+    if not subscriber["reads"]:
+        return ", because the client does not read its socket"
+    return "" if subscriber["credit"] else ", because the client has not consumed what it was sent before"
+
+
+def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str, why: Document) -> Way:
+    subscription = (why.get("subscriber") or {}).get("subscription")
+    if subscription is not None and subscription["id"] in recipients.subscriptions:
+        text = "It matched. The connection point no longer remembers what became of it."
+        return Way("queued", "unknown", text)
+    is_later = subscription is not None and (subscription["asked_us"] or 0) > publication.accepted_us
+    if client_id in recipients.clients:
+        if subscription is None or is_later or why["matches"]:
+            text = "It matched for an earlier session or subscription of this client. The rest is not remembered."
+            return Way("queued", "unknown", text)
+        return Way("matched", "ended", "This filter does not hold for it. It matched another one of this client.")
+    if (subscription is None or is_later) and any(name.startswith("?") for name in recipients.clients):
+        return Way("matched", "unknown", "It matched for a client whose id was not recorded, which may be this one.")
+    if is_later and why["matches"]:
+        seconds = (why["subscriber"]["subscription"]["asked_us"] - publication.accepted_us) / 1e6
+        return Way("matched", "ended", f"It was published {seconds:,.3f} s before the client asked for this filter.")
+    return Way("matched", "ended", _mismatch(why) or "The filter holds now, but was not in force at the time.")
+
+
+def _by_verdict(publication: SeenPublication, why: Document) -> Way:
+    """Return the way of a pasted publication that was not found in the output."""
+    verdict = why["delivery"] or {"code": "", "detail": ""}
+    code, detail, mismatch = verdict["code"], verdict["detail"], _mismatch(why)
+    if code == "rejected":
+        return Way("published", "ended", f"The cluster refuses it: {detail}.")
+    publisher = why.get("publisher", {})
+    if "taken_us" not in publisher:
+        if "published" in publisher and publication.sequence > (last := publisher["published"] or 0):
+            return Way("published", "ended", f"It was not published: the publisher's last sequence is {last}.")
+        otherwise = mismatch or "If it were published now, it would match."
+        return Way("published", "unknown", f"There is no record that it was published. {otherwise}")
+    if mismatch:
+        return Way("matched", "ended", mismatch)
+    if code == "before_subscription":
+        return Way("matched", "ended", f"It came before the subscription: {detail}.")
+    if code == "under_way":
+        return Way("matched", "waiting", f"It is still under way: {detail}.")
+    return Way("matched", "unknown", "The filter holds for it, but no delivery is remembered.")
+
+
+def _mismatch(why: Document) -> str:
+    """Return why the publication would not match now; "" if it would."""
+    if "subscriber" not in why:
+        return "No client with this id is logged in."
+    if why["subscriber"]["subscription"] is None:
+        return (
+            "The client has no such subscription."
+            if why["subscriber"]["subscriptions"]
+            else "The client has no subscription."
+        )
+    if why["permission"] is not None and not why["permission"]["holds"]:
+        return f"The client's user may receive only: {why['permission']['receives']}."
+    return "" if why["matches"] else "The filter does not hold for it."

@@ -1,0 +1,93 @@
+"""Asks the coordinator once for all who look at the console, and remembers the last hour."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any, Final, TypeVar
+
+from actors.web.console.overview import LoadSample, cluster_screen, sample_of, size_screen
+from cluster.admin import Admin, Document
+from cluster.errors import KittiwakeError
+
+T = TypeVar("T")
+
+FRESH_S = 0.9
+"""For so long an answer is shared; the page asks each second."""
+SAMPLE_S = 5.0
+SAMPLES: Final = 720
+DECISIONS: Final = 100
+
+
+class SharedAnswers:
+    """Gives everybody who asks the same within a short time the same answer, or the same error."""
+
+    def __init__(self) -> None:
+        self._answers: dict[Hashable, asyncio.Future[Any]] = {}
+
+    async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
+        """Return what `ask` returns. It is called unless a call for this key runs, or ended within `keep_s`."""
+
+        def forget_later(done: asyncio.Future[T]) -> None:
+            if not done.cancelled():
+                done.exception()  # all who asked may have left, and then asyncio would log it
+            done.get_loop().call_later(keep_s, self._answers.pop, key)
+
+        if key not in self._answers:
+            self._answers[key] = asyncio.ensure_future(ask())
+            self._answers[key].add_done_callback(forget_later)
+        answer: T = await asyncio.shield(self._answers[key])
+        return answer
+
+
+class ClusterWatch:
+    """The screens that the coordinator answers. Each raises KittiwakeError while it does not."""
+
+    def __init__(self, admin: Callable[[], Admin]) -> None:
+        self._admin = admin
+        self._answers = SharedAnswers()
+        self._samples: deque[LoadSample] = deque(maxlen=SAMPLES)
+
+    async def record(self) -> None:
+        """Note load and sizes each SAMPLE_S until cancelled, also while nobody looks."""
+        while True:
+            status = None
+            with contextlib.suppress(KittiwakeError):
+                status = await self.status()
+            if status is not None or self._samples:
+                self._samples.append(sample_of(status, time.time()))
+            await asyncio.sleep(SAMPLE_S)
+
+    async def status(self) -> Document:
+        """Return the coordinator's status document."""
+        return await self._answers.get("status", self._admin().status, FRESH_S)
+
+    async def cluster(self) -> Document:
+        """Return the screen Cluster."""
+        status, clients = await self.status(), None
+        with contextlib.suppress(KittiwakeError):  # the screen matters most when a connection point hangs
+            clients = (await self._clients("", "waiting"))["clients"]
+        return cluster_screen(status, clients, self._samples, time.time())
+
+    async def size(self) -> Document:
+        """Return the screen Size."""
+        admin, status, explained = self._admin(), await self.status(), None
+        operations = await self._answers.get("operations", admin.transitions, FRESH_S)
+        try:
+            explained = await self._answers.get("decisions", lambda: admin.autoscaler(count=DECISIONS), FRESH_S)
+        except KittiwakeError as error:
+            if "has no autoscaler" not in str(error):
+                raise
+        return size_screen([*self._samples, sample_of(status, time.time())], explained, operations)
+
+    async def clients(self, prefix: str, order: str) -> Document:
+        """Return the screen Clients."""
+        busiest = await self._answers.get("busiest", lambda: self._admin().busiest(10), FRESH_S)
+        return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
+
+    async def _clients(self, prefix: str, order: str) -> Document:
+        # Kept longer than other answers: each connection point goes through all its sessions for it.
+        return await self._answers.get((prefix, order), lambda: self._admin().clients(prefix, order), 2 * FRESH_S)

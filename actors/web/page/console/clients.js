@@ -1,0 +1,123 @@
+// The screen Clients: the first 100 by what waits, was dropped or flows, and the busiest subscriptions.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { choose, chosen, link } from "./address.js";
+import { capital, commandView, count, failureView, plural, share, typed } from "./parts.js";
+import { Query } from "./session.js";
+
+const ORDERS = ["waiting", "dropped", "rate", "name"];
+const NUMBERS = Object.entries({
+  waiting: "Waiting",
+  dropped: "Dropped",
+  notifications_per_s: "Gets/s",
+  publications_per_s: "Sends/s",
+  subscriptions: "Filters",
+});
+
+const clients = new Query("clients");
+const order = () => chosen("order") || ORDERS[0];
+
+export const question = "Who does not keep up?";
+
+export function refresh() {
+  const wanted = { prefix: chosen("prefix"), order: order() };
+  // Rows must not change places under a link that is about to be followed.
+  if (document.querySelector("tbody a:is(:hover, :focus-visible)") && clients.answered?.prefix === wanted.prefix) return;
+  clients.load(wanted);
+}
+
+export function view() {
+  const rows = clients.data?.clients ?? [];
+  const named = rows.find((/** @type {any} */ client) => client.filters);
+  return html`
+    <div class="card stack">
+      <div class="controls">
+        <label>Client id begins with
+          <input type="search" spellcheck="false" maxlength="256" .value=${chosen("prefix")}
+            @input=${(/** @type {Event} */ event) => choose({ prefix: typed(event) })}>
+        </label>
+        <div class="tabs" role="group" aria-label="Order">
+          ${ORDERS.map((one) =>
+            html`<button aria-pressed=${one === order()} @click=${() => choose({ order: one })}>${capital(one)}</button>`)}
+        </div>
+      </div>
+      ${failureView(clients)} ${clients.data ? tableView(clients.data) : nothing}
+    </div>
+    ${named ? clientView(named) : busiestView(clients.data?.busiest ?? [])}
+    ${commandView("In a terminal", "busiest")}`;
+}
+
+/** @param {{clients: any[], total: number, missing: string[]}} answer */
+function tableView({ clients: rows, total, missing }) {
+  return html`
+    ${missing.length ? html`<p class="failure">The clients of ${missing.join(", ")} are missing: no answer.</p>` : nothing}
+    <div class="scrolls" ?hidden=${!total}><table aria-label="Clients">
+      <thead><tr>
+        <th>Client</th><th>State</th>${NUMBERS.map(([, title]) => html`<th class="number">${title}</th>`)}
+        <th><span class="spoken">Explain</span></th>
+      </tr></thead>
+      <tbody>${rows.map(rowView)}</tbody>
+    </table></div>
+    <p class="muted">
+      ${total > rows.length ? `The first ${rows.length} of` : nothing} ${plural(total, "client")}.
+      A notification is waiting until the client reports it as consumed.
+    </p>`;
+}
+
+/** @param {string} id */
+const clientLink = (id) => html`<a href=${link("clients", { prefix: id })}><bdi>${id}</bdi></a>`;
+
+/** @param {any} client */
+function rowView(client) {
+  const [level, state] = stateOf(client);
+  return html`<tr>
+    <th scope="row">${clientLink(client.client_id)} ${client.durable ? html`<span class="badge">durable</span>` : nothing}</th>
+    <td><span class="badge ${level}">${state}</span></td>
+    ${NUMBERS.map(([key]) => html`<td class="number ${client[key] ? "" : "muted"}">${count(client[key])}</td>`)}
+    <td class="number"><a href=${link("why", { client: client.client_id })} aria-label="Why? ${client.client_id}">Why?</a></td>
+  </tr>`;
+}
+
+/** Return a colour and a few words. @param {any} client */
+function stateOf({ holds_publishers, connected, reads, behind, subscriptions }) {
+  if (holds_publishers) return ["bad", "holds up publishers"];
+  if (!connected) return ["", "not connected"];
+  if (!reads) return ["bad", "does not read"];
+  if (behind) return ["warn", "behind"];
+  return subscriptions ? ["good", "keeps up"] : ["", "no subscription"];
+}
+
+/** @param {any} client */
+function clientView({ client_id, user, address, connection_point, published, sent, subscriptions, filters }) {
+  const filterView = (/** @type {any} */ { number, filter, policy }) => html`<li>
+    <span class="origin"><b>Subscription ${number}</b> with policy ${policy}</span>
+    <a href=${link("try", { filter })}><code>${filter}</code></a>
+  </li>`;
+  return html`<section class="card stack">
+    <h2>Client <bdi>${client_id}</bdi></h2>
+    <p class="muted">
+      At connection point ${connection_point}${address ? `, from ${address}` : ""}${user ? `, as user ${user}` : ""}.
+      It has published ${count(published)} and was sent ${count(sent)}.
+      ${subscriptions > filters.length ? `These are ${filters.length} of its ${count(subscriptions)} subscriptions.` : nothing}
+    </p>
+    <ul class="rows">${filters.map(filterView)}</ul>
+  </section>`;
+}
+
+/** @param {any[]} busiest */
+function busiestView(busiest) {
+  if (!busiest.length) return nothing;
+  const row = (/** @type {any} */ one) => html`<tr>
+    <th scope="row">${one.client_id ? clientLink(one.client_id) : "(not connected)"}</th>
+    <td>${one.subscription}</td>
+    <td><span class="share"><progress aria-hidden="true" value=${one.share}></progress>${share(one.share)}</span></td>
+    <td class="number">${count(one.hits_per_s)}</td>
+  </tr>`;
+  return html`<section class="card stack">
+    <h2>The busiest subscriptions</h2>
+    <div class="scrolls"><table>
+      <thead><tr><th>Client</th><th>Subscription</th><th>Share of all matches</th><th class="number">Matches/s</th></tr></thead>
+      <tbody>${busiest.map(row)}</tbody>
+    </table></div>
+  </section>`;
+}

@@ -1,0 +1,115 @@
+// The screen Cluster: what is wrong, the four layers in the order of a publication's way, what was lost.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import {
+  capital, commandView, compact, count, duration, failureView, layerName, operationView, percent, plural,
+} from "./parts.js";
+import { Query } from "./session.js";
+
+/** @type {Record<string, string>} */
+const JOBS = {
+  connection_point: "take in, queue and deliver",
+  access_point: "stamp and route",
+  matcher: "find the subscriptions",
+  exit_point: "join, order and record",
+};
+// Shares of time in use that `kittiwake top` shows yellow and red.
+const BUSY = 0.7;
+const OVERLOADED = 0.85;
+
+const overview = new Query("overview");
+
+export const question = "Does everybody get what is due?";
+export const refresh = () => overview.load();
+
+export function view() {
+  if (!overview.data) return failureView(overview);
+  const { findings, publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
+  const { clients, durable_sessions } = overview.data;
+  return html`
+    ${overview.failure ? failureView(overview) : answerView(findings)}
+    <div class="columns four">
+      ${figure("Publications a second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
+      ${figure("Notifications a second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
+      ${figure("Delay, median", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "nothing delivered just now")}
+      ${figure("Clients", count(clients), plural(durable_sessions, "durable session"))}
+    </div>
+    <div class="card">
+      <div class="layers">${layers.map(layerView)}</div>
+      <p class="way-back muted">
+        <span>back to the subscribers' connection points: ${plural(layers[0].backlog, "message")} on the way</span>
+      </p>
+    </div>
+    <div class="columns">
+      <section class="card stack"><h2>What was lost, and why</h2>${lossesView(losses)}</section>
+      <section class="card stack">
+        <h2>${operation?.state === "running" ? "The change under way" : "The last change"}</h2>
+        ${operation ? operationView(operation) : html`<p class="muted">The cluster has not changed its size.</p>`}
+      </section>
+    </div>
+    ${commandView("In a terminal", "top")}`;
+}
+
+/** @param {{level: string, text: string, see?: string}[]} findings the worst first */
+function answerView(findings) {
+  if (!findings.length) {
+    return html`<p class="answer good"><b>Yes.</b> All slices answer, all connected clients keep up, and nothing was lost in the last minute.</p>`;
+  }
+  return html`<ul class="answer ${findings[0].level}">
+    ${findings.map(({ text, see }) =>
+      html`<li>${text} ${see ? html`<a href="#/${see}">${see === "size" ? "See the sizes" : "See who"}</a>` : nothing}</li>`)}
+  </ul>`;
+}
+
+/** @param {string} name @param {string} value @param {string} note */
+function figure(name, value, note) {
+  return html`<p class="card figure"><span>${name}</span> <b>${value}</b> <span class="muted">${note}</span></p>`;
+}
+
+/** @param {any} layer @param {number} place */
+function layerView({ layer, count: total, backlog, slices }, place) {
+  return html`
+    ${place ? laneView(backlog) : nothing}
+    <section class="stack">
+      <div><h2>${capital(layerName(layer))}s</h2><p class="muted">${JOBS[layer]}</p></div>
+      <ul class="stack">${slices.map((/** @type {any} */ slice) => sliceView(layer, slice))}</ul>
+      ${total > slices.length ? html`<p class="muted">and ${total - slices.length} more with less to do</p>` : nothing}
+    </section>`;
+}
+
+/** Show an arrow that is the thicker, the more messages are on their way to the next layer. @param {number} backlog */
+function laneView(backlog) {
+  const half = Math.min(1 + 2 * Math.log10(1 + backlog), 10);
+  return html`<p class="lane">
+    <svg viewBox="0 -16 56 32" aria-hidden="true"><path d="M2 ${-half}H42v-5L54 0L42 ${half + 5}v-5H2z" /></svg>
+    <span><b>${compact(backlog)}</b> on the way</span>
+  </p>`;
+}
+
+/** @param {string} layer @param {any} slice */
+function sliceView(layer, { slot, state, useful_share: use, publications_per_s, subscriptions, clients, resident_bytes }) {
+  const level = state === "lost" || use > OVERLOADED ? "bad" : state !== "serving" || use > BUSY ? "warn" : "";
+  const facts = [
+    publications_per_s != null && `${compact(publications_per_s)}/s`,
+    layer === "matcher" && subscriptions != null && plural(subscriptions, "filter"),
+    layer === "connection_point" && clients != null && plural(clients, "client"),
+    resident_bytes && `${count(resident_bytes / 1e6)} MB`,
+  ];
+  return html`<li class="slice ${level}">
+    <p><b>Slot ${slot}</b> <span>${state === "serving" && use != null ? `${percent(use)} in use` : state}</span></p>
+    <progress aria-hidden="true" value=${use ?? 0}></progress>
+    <p class="muted">${facts.filter(Boolean).join(" · ")}</p>
+  </li>`;
+}
+
+/** @param {{what: string, recent: number, total: number}[]} losses */
+function lossesView(losses) {
+  if (!losses.length) return html`<p class="muted">Nothing, since the present processes started.</p>`;
+  return html`<table>
+    <thead><tr><th>What</th><th class="number">Last minute</th><th class="number">In all</th></tr></thead>
+    <tbody>
+      ${losses.map(({ what, recent, total }) =>
+        html`<tr><td>${what}</td><td class="number">${count(recent)}</td><td class="number">${count(total)}</td></tr>`)}
+    </tbody>
+  </table>`;
+}

@@ -1,0 +1,52 @@
+// What is shown in place of the console until the server has accepted a key or a login.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { capital } from "./parts.js";
+import { ask, session, setToken } from "./session.js";
+
+let tried = false;
+
+/** @param {SubmitEvent} event */
+function fieldsOf(event) {
+  event.preventDefault();
+  tried = true;
+  return Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target)));
+}
+
+/** @param {() => void} proceed called when there is a new key or token to try */
+export function loginView(proceed) {
+  if (!session.denied) return html`<h1>Connecting…</h1>`;
+  const { error, users } = session.denied;
+
+  async function logIn(/** @type {SubmitEvent} */ event) {
+    const answer = await ask("login", fieldsOf(event));
+    if (answer.token) setToken(answer.token);
+    else session.denied = { users, error: answer.error };
+    proceed();
+  }
+
+  function useKey(/** @type {SubmitEvent} */ event) {
+    setToken(String(fieldsOf(event).key).trim().replace(/^.*#/, "")); // the whole link will do as well
+    proceed();
+  }
+
+  return html`<section class="card stack login">
+    <h1>Operators' console</h1>
+    ${tried || session.token ? html`<p class="failure" role="alert">${capital(error)}.</p>` : nothing}
+    ${users
+      ? html`<form class="stack" method="post" @submit=${logIn}>
+          <label>User <input name="user" autocomplete="username" autocapitalize="none" required></label>
+          <label>Password <input name="password" type="password" autocomplete="current-password" required></label>
+          <button class="primary">Log in</button>
+        </form>`
+      : nothing}
+    <form class="stack" method="post" @submit=${useKey}>
+      <p class="muted">
+        ${users ? "Or open" : "Open"} the link that <code>kittiwake up</code> has printed. Its key is also in the file
+        <code>console.key</code> in the data directory.
+      </p>
+      <label>Key <input name="key" type="password" autocomplete="off" required></label>
+      <button class=${users ? "" : "primary"}>Open with the key</button>
+    </form>
+  </section>`;
+}

@@ -1,0 +1,88 @@
+// The console's requests to the server (actors/web/console/routes.py), and the key or token that they carry.
+
+const STORED = "kittiwake-console";
+const PATIENCE_MS = 30_000;
+
+export const session = {
+  token: sessionStorage.getItem(STORED) ?? "",
+  /** @type {{error: string, users: boolean} | null} why the server has refused the token, and whether it has logins */
+  denied: null,
+  /** @type {any} the answer to `about` */
+  about: null,
+  /** Draws the page; main.js sets it. */
+  redraw() {},
+};
+
+/** Use this key or token from now on, in this tab. @param {string} token */
+export function setToken(token) {
+  Object.assign(session, { token, denied: null, about: null });
+  sessionStorage.setItem(STORED, token);
+}
+
+/** @param {string} name @param {object} body @param {AbortSignal} signal */
+export function post(name, body, signal) {
+  const headers = { Authorization: `Bearer ${encodeURIComponent(session.token)}`, "Content-Type": "application/json" };
+  return fetch(`cluster/${name}`, { method: "POST", headers, body: JSON.stringify(body), signal });
+}
+
+/** Return the JSON of a response; any other text is an error. @param {Response} response @returns {Promise<any>} */
+export async function documentOf(response) {
+  if (response.headers.get("Content-Type")?.includes("json")) return response.json();
+  return { error: (await response.text()).slice(0, 300) || `status ${response.status}` };
+}
+
+/** Return the server's answer, or `{error}`. @param {string} name @param {object} body @returns {Promise<any>} */
+export async function ask(name, body = {}) {
+  const token = session.token;
+  try {
+    const response = await post(name, body, AbortSignal.timeout(PATIENCE_MS));
+    const answer = await documentOf(response);
+    if (response.status === 401 && token === session.token) session.denied = answer;
+    return answer;
+  } catch {
+    return { error: "the web process does not answer" };
+  }
+}
+
+/** The answer to the newest question of one kind. One request runs at a time; answers to older questions are dropped. */
+export class Query {
+  /** @type {any} the last answer; it stays when the same question fails later */
+  data = null;
+  /** @type {{error: string, position?: number} | null} */
+  failure = null;
+  /** @type {any} the question to which `data` and `failure` belong */
+  answered = null;
+  busy = false;
+  #wanted = {};
+
+  /** @param {string} name */
+  constructor(name) {
+    this.name = name;
+  }
+
+  /** Whether `data` and `failure` belong to an earlier question than the newest. */
+  get outdated() {
+    return !same(this.answered, this.#wanted);
+  }
+
+  /** Ask, and redraw when the answer is there. @param {object} question */
+  async load(question = {}) {
+    this.#wanted = question;
+    if (this.busy) return;
+    this.busy = true;
+    let answer;
+    do {
+      question = this.#wanted;
+      answer = await ask(this.name, question);
+    } while (!same(question, this.#wanted));
+    this.failure = answer.error ? answer : null;
+    if (!answer.error) this.data = answer;
+    else if (this.outdated) this.data = null;
+    this.answered = question;
+    this.busy = false;
+    session.redraw();
+  }
+}
+
+/** @param {unknown} one @param {unknown} other */
+const same = (one, other) => JSON.stringify(one) === JSON.stringify(other);

@@ -1,0 +1,71 @@
+"""The console of a cluster in this process, for tests."""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+
+import aiohttp
+import msgspec
+import pytest
+
+from actors.web.console import access, routes, watch
+from actors.web.console.key import new_key
+from actors.web.site import Site
+from cluster.config import Config, config_from
+from cluster.output.disk import LocalDisk
+from cluster.output.rows import Row
+from cluster.testing import LocalCluster
+from tests.web.browser import served
+from tests.written_rows import write_rows
+
+
+@dataclass
+class ServedConsole:
+    cluster: LocalCluster
+    config: Config
+    url: str
+    key: str
+    http: aiohttp.ClientSession
+
+    async def ask(self, name, status=200, token=None, **body):
+        headers = {"Authorization": f"Bearer {self.key if token is None else token}"}
+        answer = await self.http.post(f"/cluster/{name}", json=body, headers=headers)
+        assert answer.status == status, await answer.text()
+        return await answer.json()
+
+    def write_output(self):
+        """Move the rows that the cluster holds in memory to files, as its exit points would."""
+        for slot, held in self.cluster._assembly.matched_disk.slots.items():
+            rows = [
+                Row(
+                    *(0, 1, one.run.publisher, one.run.instance, one.sequence, None, one.run.time_us, one.run.time_us),
+                    *(
+                        msgspec.msgpack.decode(one.payload),
+                        one.subscriptions(),
+                        sorted(map(held.names.get, one.clients)),
+                    ),
+                )
+                for one in held.rows
+            ]
+            write_rows(LocalDisk(self.config.directory / "output"), slot, rows)
+            held.rows.clear()
+
+    async def until_clients(self, prefix, count):
+        while (await self.cluster.admin.clients(prefix))["total"] != count:
+            await asyncio.sleep(0.01)
+
+
+@contextlib.asynccontextmanager
+async def console_of(folder):
+    """Yield a console. A client of its cluster is sent two notifications at once, and has a queue of four."""
+    flow = {"receive_window": 2, "queue_messages": 4, "stall_ms": 600_000}
+    config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "flow": flow})
+    with pytest.MonkeyPatch.context() as patch:
+        for module, name in ((watch, "FRESH_S"), (routes, "SAMPLE_KEPT_S"), (access, "REFUSAL_S")):
+            patch.setattr(module, name, 0)
+        async with (
+            LocalCluster(config=config, users=config.users_file if config.users_file.exists() else None) as cluster,
+            served(Site(config, cluster.connect, admin=cluster.admin)) as url,
+            aiohttp.ClientSession(url) as http,
+        ):
+            yield ServedConsole(cluster, config, url, new_key(config), http)

@@ -1,0 +1,128 @@
+"""The console in Chromium: every screen by keyboard alone, with hostile names, checked for accessibility."""
+
+from playwright.async_api import expect
+
+from cluster.errors import KittiwakeError
+from tests.web.browser import accessibility_findings, opened
+from tests.web.console_site import console_of
+from tests.web.test_console import set_users
+
+HOSTILE = "<img src=x onerror=alert(1)>\"'&a=#?%שלום" + "W" * 80
+
+
+async def tab_to(page, target):
+    """Press Tab until the target has the focus, which must then be visible."""
+    element = await target.element_handle()
+    behind = await element.evaluate("e => e.compareDocumentPosition(document.activeElement) & 4")
+    for _ in range(40):
+        if await element.evaluate("e => e === document.activeElement && getComputedStyle(e).outlineStyle !== 'none'"):
+            return
+        await page.keyboard.press("Shift+Tab" if behind else "Tab")
+    raise AssertionError(f"Tab does not reach {target}")
+
+
+async def press(page, role, name, key="Enter"):
+    await tab_to(page, page.get_by_role(role, name=name, exact=True).first)
+    await page.keyboard.press(key)
+
+
+async def check_screen(page):
+    assert await accessibility_findings(page) == []
+    assert await page.locator("main img").count() == 0
+    await page.set_viewport_size({"width": 320, "height": 800})
+    assert await page.evaluate("document.documentElement.scrollWidth") == 320
+    await page.set_viewport_size({"width": 1280, "height": 800})
+
+
+async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, browser):
+    async with (
+        console_of(tmp_path) as console,
+        console.cluster.connect(HOSTILE) as slow,
+        console.cluster.connect("__proto__") as roof,
+        opened(browser, f"{console.url}/cluster#{console.key}") as page,
+    ):
+        main = page.get_by_role("main")
+        await expect(main).to_contain_text("Yes.")
+        assert console.key not in page.url
+        await slow.subscribe('n >= 0 and __proto__ != "<img src=x>"', policy="drop_oldest")
+        for n in range(10):
+            await roof.publish({"n": n, "__proto__": "\u202e" + HOSTILE, HOSTILE: 2**63 + 1})
+        console.write_output()
+        await console.cluster.admin.scale(matchers=2)
+        await expect(main).to_contain_text("Matchers 1 → 2")
+        await expect(page.get_by_role("row", name="dropped from a full queue").get_by_role("cell").last).to_have_text(
+            "4"
+        )
+        await check_screen(page)
+
+        await press(page, "link", "See who")
+        row = page.get_by_role("table", name="Clients").get_by_role("row").nth(1)
+        await expect(row.locator("th, td")).to_contain_text([HOSTILE, "behind", "6", "4"])
+        await press(page, "link", HOSTILE)
+        await expect(main).to_contain_text("with policy drop_oldest")
+        await check_screen(page)
+
+        await press(page, "link", f"Why? {HOSTILE}")
+        await tab_to(page, page.get_by_label("A filter"))
+        await page.keyboard.type("n in (3, 9)\n")
+        await expect(page.get_by_role("radio")).to_have_count(2)
+        await press(page, "radio", None, "Space")
+        await expect(main).to_contain_text("Delivered waiting")
+        await page.keyboard.press("ArrowDown")
+        stops = ["Published passed", "Matched passed", "Queued ended here", "Delivered not", "Consumed not"]
+        await expect(page.locator(".stops li")).to_contain_text(stops)
+        await expect(main).to_contain_text(f"{HOSTILE} 9223372036854775809")
+        await check_screen(page)
+        await page.wait_for_url("**row=0.3*")
+        await page.reload()
+        await expect(page.locator(".stops li")).to_contain_text(stops)
+
+        await press(page, "link", "Try")
+        await tab_to(page, page.get_by_label("Filter"))
+        await page.keyboard.insert_text('__proto__ != "🐦" and n > )')
+        await expect(page.locator("mark")).to_have_text(")")
+        await page.keyboard.press("Backspace")
+        await page.keyboard.type("7")
+        await expect(main).to_contain_text("2 of 10 match")
+        await expect(main).to_contain_text("0 received; listening")
+        for n in (7, 77):
+            await roof.publish({"n": n, "__proto__": HOSTILE})
+        await expect(page.get_by_role("region", name="Live").get_by_role("listitem")).to_contain_text(["n 77"])
+        await expect(main).to_contain_text("1 received")
+        await check_screen(page)
+
+        await press(page, "link", "Size")
+        await expect(page.get_by_role("img", name="Slices: 2 now, between 1 and 2").locator("canvas")).to_be_visible()
+        await check_screen(page)
+        await console.until_clients("console", 0)
+
+
+async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_path, browser, monkeypatch):
+    async def silent():
+        raise KittiwakeError("the coordinator does not answer")
+
+    set_users(tmp_path)
+    async with console_of(tmp_path) as console, opened(browser, f"{console.url}/cluster#/try?filter=n>1") as page:
+        main = page.get_by_role("main")
+        await tab_to(page, page.get_by_label("User"))
+        await page.keyboard.type("boss")
+        await page.keyboard.press("Tab")
+        await page.keyboard.type("sso\n")
+        await expect(page.get_by_role("alert")).to_have_text("The name or the secret is wrong.")
+        await check_screen(page)
+        await page.keyboard.type("b\n")
+        await console.until_clients("boss/console", 1)
+        await press(page, "button", "Pause updates")
+        await console.until_clients("boss/console", 0)
+        await press(page, "link", "Cluster")
+        await expect(main).to_contain_text("Yes.")
+        with monkeypatch.context() as patch:
+            patch.setattr(console.cluster.admin, "status", silent)
+            await expect(page.get_by_role("banner")).to_contain_text("no answer since")
+            await expect(main).not_to_contain_text("Yes.")
+        await expect(main).to_contain_text("Yes.")
+        set_users(tmp_path, disabled=True)
+        await page.get_by_label("Key").fill(f"{console.url}/cluster#{console.key}")
+        await page.keyboard.press("Enter")
+        await press(page, "button", "Log out")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Operators' console")
