@@ -16,10 +16,11 @@ import click
 from actors.commands.connecting import connected
 from actors.commands.duration import DurationType
 from actors.commands.failures import Interrupted
+from actors.commands.key_template import key_of
 from actors.commands.options import ClientOptions, acknowledge_option, client_options, plural
 from actors.commands.publishing import publish_all
 from actors.commands.running import run
-from cluster.client import Acknowledge
+from cluster.client import Acknowledge, Client
 from cluster.errors import RejectedError
 from cluster.readings.source import Publication
 from cluster.readings.tabular import LINE_BYTES_MAX, parse_json_line
@@ -58,9 +59,20 @@ class LineCounts:
     help="Also give the readings to later subscribers that ask for what is valid: for so long (600, 10m, 2d), or "
     "`inf` for until they are unpublished.",
 )
+@click.option(
+    "--key",
+    metavar="KEY",
+    help="With --valid-for: each reading replaces the valid one with the same key, whoever published that. {NAME} in "
+    "it stands for an attribute of the reading: station-{station}.",
+)
 @click.pass_context
 def pub(
-    ctx: click.Context, readings: tuple[str, ...], client: ClientOptions, ack: Acknowledge, valid_for: float
+    ctx: click.Context,
+    readings: tuple[str, ...],
+    client: ClientOptions,
+    ack: Acknowledge,
+    valid_for: float,
+    key: str | None,
 ) -> None:
     """Publish each READING, a JSON object; without one those from stdin, one a line, as they come.
 
@@ -73,6 +85,8 @@ def pub(
     echo '{"station": "Pza. de Espana", "no2": 45.0}' | kittiwake pub
     tail -f readings.jsonl | kittiwake pub --client-id roof --url kittiwake://broker:7400
     """
+    if key is not None and not valid_for:
+        raise click.UsageError("--key replaces a valid reading, so it needs --valid-for, such as 1h or inf")
     given = list(enumerate((reading.encode("utf-8", "surrogateescape") for reading in readings), 1))
     counts = LineCounts("reading" if given else "line")
     rejected = 0
@@ -85,12 +99,15 @@ def pub(
                 click.echo(f"type readings, one a line, such as {EXAMPLE}; Ctrl-D ends it", err=True)
             try:
                 async for lines in _once(given) if given else read_lines(sys.stdin.buffer):
+                    if key is not None:
+                        rejected += await _publish_with_keys(connection, lines, counts, ack, valid_for, key)
+                        continue
                     # Per chunk, not one publish_many over all: it says which line is refused, at the cost of one
                     # round trip for 256 kB.
                     parsed = _parse(lines, counts)
                     await publish_all(connection, parsed, ack, lambda error: _refused(counts, error), valid_for)
             finally:
-                rejected = connection.rejected
+                rejected = max(rejected, connection.rejected)
 
     try:
         run(publish)
@@ -107,6 +124,23 @@ def pub(
     if interrupted is not None:
         raise interrupted
     ctx.exit(1 if failed else 0)
+
+
+async def _publish_with_keys(
+    client: Client, lines: list[tuple[int, bytes]], counts: LineCounts, ack: Acknowledge, valid_for: float, key: str
+) -> int:
+    """Publish the lines in their order, without waiting for each; return how many the cluster has refused."""
+
+    async def is_refused(number: int, reading: Publication) -> bool:
+        try:
+            await client.publish(reading, ack=ack, valid_for=valid_for, key=key_of(key, reading))
+        except RejectedError as error:
+            click.echo(f"{counts.unit} {number}: {error}", err=True)
+            counts.refused_here += error.sequence is None
+            return error.sequence is not None
+        return False
+
+    return sum(await asyncio.gather(*(is_refused(counts.line, reading) for reading in _parse(lines, counts))))
 
 
 def _spelling_hint(readings: tuple[str, ...]) -> str:

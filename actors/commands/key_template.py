@@ -1,0 +1,29 @@
+"""The option `--key` of `kittiwake pub`: a replacing key, in which `{NAME}` stands for an attribute of the reading."""
+
+from __future__ import annotations
+
+import re
+
+from cluster.errors import RejectedError
+from cluster.readings.source import Publication
+from cluster.wire.frames import KEY_BYTES
+
+_PLACE = re.compile(r"\{([^{}]+)\}")
+
+
+def key_of(template: str, reading: Publication) -> str:
+    """Return the reading's key. Raises RejectedError if the reading lacks an attribute, or the key can't be one."""
+
+    def value(place: re.Match[str]) -> str:
+        found = reading.get(place[1])
+        if found is None:
+            raise RejectedError(f"--key needs the attribute {place[1]!r}, which the reading does not have")
+        return str(found).lower() if isinstance(found, bool) else str(found)
+
+    key = _PLACE.sub(value, template)
+    size = len(key.encode(errors="replace"))
+    if not 0 < size <= KEY_BYTES:
+        raise RejectedError(f"--key gives a key of {size:,} bytes; allowed are 1 to {KEY_BYTES:,}")
+    if not key.isprintable():
+        raise RejectedError(f"--key gives {key!r}, which is not printable")
+    return key
