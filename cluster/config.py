@@ -146,6 +146,10 @@ class MqttSettings(Settings, frozen=True):
     payloads: What payloads mean: a list of `{topic: "v3/{app}/devices/{device}/up", root:
         uplink_message.decoded_payload, value: "{device}"}`; the first whose `topic` matches counts. Without one a JSON
         object gives its values, nested ones with dots, and a single value is `value`.
+    separate_copies: Client ids, with `*` for any text, that get a message for each matching subscription that has an
+        identifier. Node-RED drops a message with several identifiers.
+    keep_alive_s_max: Clients of MQTT 5 that ask for a longer keep-alive, or for none, get this one; null allows any.
+    sys_interval_s: How often the figures below `$SYS/broker/` are renewed.
     """
 
     enabled: bool = True
@@ -153,6 +157,9 @@ class MqttSettings(Settings, frozen=True):
     origins: list[str] = []
     where: Annotated[str, Meta(pattern="^([^/+#$][^/+#]*)?$")] = "where"
     payloads: list[MqttPayload] = []
+    separate_copies: list[str] = msgspec.field(default_factory=lambda: ["nodered*"])
+    keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
+    sys_interval_s: Annotated[int, Meta(ge=1)] = 10
 
 
 class RaySettings(Settings, frozen=True):

@@ -14,6 +14,7 @@
     mqtt_clients           clients that speak MQTT, for which frames become packets and the other way round
     forwarded_clients      such clients whose durable session lives at another connection point
     direct_intake          the direct path from a device's single publication into the next batch
+    system_topics          the cluster's figures that such clients find below $SYS
     turns                  whose frames are handled next, so that no client keeps the others waiting
     client_requests        which part handles which frame of a client
     peer_messages          which part handles which message of another slice

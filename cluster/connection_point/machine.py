@@ -68,7 +68,13 @@ class ConnectionPoint:
         self._client_requests = ClientRequests(parts)
         self._turns = Turns(parts.shared, parts.connections, self._client_requests, parts.changes, parts.validity)
         self._mqtt = MqttClients(
-            parts.shared, config, parts.connections.connected, self._turns.take, self._turns.closed, self._turn
+            parts.shared,
+            config,
+            parts.connections.connected,
+            self._turns.take,
+            self._turns.closed,
+            self._turn,
+            self.gauges,
         )
         self._totals = SessionTotals(parts.shared.sessions)
         self._view_changes = ViewChanges(parts)

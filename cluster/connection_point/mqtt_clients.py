@@ -20,8 +20,10 @@ from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
 from cluster.connection_point.shared import Shared
 from cluster.connection_point.sweep import Sweep
+from cluster.connection_point.system_topics import SystemTopics
 from cluster.messages import (
     AboutClient,
+    AboutFigures,
     ClientBytes,
     ClientConnected,
     ClientTold,
@@ -35,6 +37,7 @@ from cluster.mqtt.connection import MqttConnection
 from cluster.mqtt.link import Settings
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.reader import KnownTopics
+from cluster.users.gate import owner_of
 from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.frames import Bye, ClientFrame
 
@@ -68,7 +71,7 @@ class MqttClients:
     """The MQTT connections of a connection point.
 
     connect: has the machine accept a connection. take: has it handle a client's frames, as bytes. closed: tells it that
-    a client's socket is gone. turn: returns the instructions that came of it, and empties them.
+    a client's socket is gone. turn: returns the instructions that came of it, and empties them. gauges: the machine's.
 
     clients:  by the connection's number. _touched: those for which there may be something to carry.
     guests:   clients of other connection points, whose sessions live here.
@@ -82,6 +85,7 @@ class MqttClients:
         take: Callable[[ClientBytes], None],
         closed: Callable[[int], None],
         turn: Callable[[], list[Instruction]],
+        gauges: Callable[[], dict[str, int]],
     ) -> None:
         self._shared = shared
         self._accept = connect
@@ -96,8 +100,11 @@ class MqttClients:
             string_bytes=limits.string_bytes,
             partial_packet_ms=limits.partial_frame_ms,
             where=config.mqtt.where,
+            keep_alive_s=config.mqtt.keep_alive_s_max or 0,
+            separate_copies=tuple(config.mqtt.separate_copies),
             kept_s=config.durable.expires_s_max,
         )
+        self._system = SystemTopics(shared, gauges, config.mqtt.sys_interval_s)
         self._topics = KnownTopics()
         self._payloads = payload_reader(config)
         self.clients: dict[int, MqttClient] = {}
@@ -128,6 +135,7 @@ class MqttClients:
     def received(self, event: ClientBytes) -> None:
         """Take what came of a client."""
         client = self.clients[event.connection]
+        self._system.bytes_received += len(event.data)
         if client.connection.received(event.data, event.now_us):
             self._touched[event.connection] = client
 
@@ -145,16 +153,26 @@ class MqttClients:
         self._touched[number] = client
 
     def tick(self, now_ms: int) -> None:
-        """Look for clients that are silent."""
+        """Look for clients that are silent, and those that are due the broker's figures."""
+        self._system.started_ms = self._system.started_ms or now_ms
         self.forwarded.send()
         elapsed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         for client in self._sweep.portion(elapsed_ms):
             number = client.event.connection
             client.connection.tick(now_ms)
+            if client.connection.link.wants_figures:
+                self._tell_figures(client)
             if client.home is not None and self.forwarded.is_lost(number, client.home, now_ms):
                 client.connection.told(Bye("unavailable", "the home of the session does not answer"))
             if client.connection.link.is_over:
                 self._touched[number] = client
+
+    def _tell_figures(self, client: MqttClient) -> None:
+        values = self._system.current()
+        permission = self._shared.gate.permission(owner_of(client.connection.link.client_id))
+        if values is not None and permission is not None:
+            client.connection.tell_figures(values, permission.admits)
+            self._touched[client.event.connection] = client
 
     def farewell(self, connection: Connection) -> list[ClientFrame]:
         """Return what is still to be published as a client's session ends. If its socket is gone, forget it."""
@@ -168,8 +186,11 @@ class MqttClients:
             return []
         return client.connection.farewell(connection.session.publications.next_sequence or 1)
 
-    def relayed(self, sender: int, content: AboutClient) -> None:
+    def relayed(self, sender: int, content: AboutClient | AboutFigures) -> None:
         """Take what another connection point says: of its client, or for one of ours."""
+        if isinstance(content, AboutFigures):
+            self._system.received(sender, content)
+            return
         if not isinstance(content, ClientTold):
             self.forwarded.said(sender, content)
             return
@@ -250,6 +271,7 @@ class MqttClients:
         connection = client.connection
         frames, data = connection.take()
         if data and not client.has_left:
+            self._system.bytes_sent += len(data)
             result.append(SendClient(number, data))
         ends = False
         if connection.link.is_over and not client.is_told:

@@ -14,11 +14,14 @@ from cluster.messages import (
     CONNECTION_POINT,
     Abort,
     AboutClient,
+    AboutFigures,
     AboutHandover,
     AboutSession,
     AboutValid,
     Acknowledge,
+    AskBrokerFigures,
     BringSession,
+    BrokerFigures,
     Changed,
     ClientBegan,
     ClientSaid,
@@ -59,7 +62,7 @@ from cluster.wire.frames import Bye
 
 class PeerMessages:
     """The switch from messages to parts. retire: called with the epoch when a view change is over. forwarded: with what
-    another connection point says of a client."""
+    another connection point says about MQTT clients."""
 
     def __init__(
         self,
@@ -67,7 +70,7 @@ class PeerMessages:
         turns: Turns,
         view_changes: ViewChanges,
         retire: Callable[[int], None],
-        forwarded: Callable[[int, AboutClient], None],
+        forwarded: Callable[[int, AboutClient | AboutFigures], None],
     ) -> None:
         self._parts = parts
         self._shared = parts.shared
@@ -153,11 +156,11 @@ class PeerMessages:
         if connection is not None and connection.bodies:
             self._turns.work(connection)
 
-    def _relayed(self, sender: int, content: AboutValid | AboutSession | AboutClient) -> None:
+    def _relayed(self, sender: int, content: AboutValid | AboutSession | AboutClient | AboutFigures) -> None:
         """Take what another connection point says."""
         parts = self._parts
         match content:
-            case ClientSaid() | ClientTold():
+            case ClientSaid() | ClientTold() | AskBrokerFigures() | BrokerFigures():
                 self._forwarded(sender, content)
             case AboutHandover():
                 parts.session_sender.received(sender, content)

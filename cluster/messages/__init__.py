@@ -5,9 +5,10 @@
     ids                  layers, slots, and how clients and subscriptions are numbered
     publications         from a publisher's connection point to the subscribers', and the acknowledgement back
     subscriptions        changes of subscriptions, to the matchers that own them, and the confirmation back
-    relay                carries the next three between connection points, through an access point
+    relay                carries the next four between connection points, through an access point
     valid                questions and answers about publications that stay valid for a while
     forwarded            a client whose durable session lives at another connection point
+    broker_figures       each connection point's part of what MQTT clients find below $SYS
     handover             a durable session moves to another connection point
     matched              the records that exit points write to the matched output
     membership, reports  slices join and leave; heartbeats and measurements
@@ -39,6 +40,7 @@ from __future__ import annotations
 
 from cluster.messages.attributes import AskSeen, AttributeMessage, SeenLately
 from cluster.messages.base import Message
+from cluster.messages.broker_figures import AboutFigures, AskBrokerFigures, BrokerFigures
 from cluster.messages.events import (
     Authenticated,
     ClientBytes,
@@ -248,6 +250,7 @@ __all__ = [
     "SUBSCRIPTION_MASK",
     "Abort",
     "AboutClient",
+    "AboutFigures",
     "AboutHandover",
     "AboutSession",
     "AboutValid",
@@ -259,6 +262,7 @@ __all__ = [
     "AppendOutput",
     "Applied",
     "ApplyChanges",
+    "AskBrokerFigures",
     "AskSeen",
     "Authenticate",
     "Authenticated",
@@ -266,6 +270,7 @@ __all__ = [
     "Begin",
     "BringSession",
     "Broadcast",
+    "BrokerFigures",
     "ChangeSubscriptions",
     "Changed",
     "ClientBegan",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.messages.base import Message
+from cluster.messages.broker_figures import AboutFigures
 from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutSession
 from cluster.messages.valid import AboutValid
@@ -16,4 +17,4 @@ class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
 
     sender: int
     receivers: list[int]
-    content: AboutValid | AboutSession | AboutClient
+    content: AboutValid | AboutSession | AboutClient | AboutFigures

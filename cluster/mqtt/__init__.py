@@ -18,5 +18,6 @@ receipts     QoS 2 from the client, over the connections of a kept session
 subscribing  SUBSCRIBE -> Subscribe, and answers back
 delivering   Notify -> PUBLISH
 rule_results the message for what a subscription's rule tells
+system_messages      the broker's own figures below $SYS
 exchanges    PUBLISH on its way to the client, its acknowledgements, and both over the connections of a kept session
 """

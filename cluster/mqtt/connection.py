@@ -20,6 +20,8 @@ its client has not acknowledged comes again, under the same packet identifiers.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Mapping
+from fnmatch import fnmatchcase
 from typing import Final
 
 import msgspec
@@ -55,6 +57,7 @@ from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
+from cluster.mqtt.system_messages import system_messages
 from cluster.wire.frames import (
     VERSION,
     Acknowledged,
@@ -276,6 +279,7 @@ class MqttConnection:
         if not client_id:
             client_id = self._assigned = f"mqtt-{instance:x}"
         link.client_id = f"/{client_id}" if self._has_users else client_id
+        link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
         user = packet.username or ""
         asked_s = packet.properties.session_expiry_interval or 0
         self._kept_s = min(asked_s, self._settings.kept_s) if packet.version == 5 else self._settings.kept_s
@@ -375,6 +379,7 @@ class MqttConnection:
         properties = Properties(
             receive_maximum=link_limits.RECEIVE_MAXIMUM,
             topic_alias_maximum=link_limits.TOPIC_ALIASES,
+            server_keep_alive=self._limit_keep_alive(self._connect),
             maximum_packet_size=self._settings.packet_bytes,
             assigned_client_identifier=self._assigned or None,
             session_expiry_interval=self._kept_s if self._kept_s != asked_s else None,
@@ -383,6 +388,14 @@ class MqttConnection:
             self.link.is_over = True  # the client takes no packet that is long enough to let it in
         elif self.keeps:
             self._keep(self.hello.instance, self._connect.will, present=present)
+
+    def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
+        """Shorten a keep-alive that is too long, and return it; else None. Only MQTT 5 can tell a client so."""
+        longest_s = self._settings.keep_alive_s
+        if connect.version < 5 or not longest_s or 0 < connect.keep_alive <= longest_s:
+            return None
+        self._connect = msgspec.structs.replace(connect, keep_alive=longest_s)
+        return longest_s
 
     def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
         """Take up the packet identifiers of a kept session, and leave the will with it."""
@@ -401,6 +414,14 @@ class MqttConnection:
         elif self._connect is not None:
             self.link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self.link.explained(frame.reason)))
         self.link.is_over = True
+
+    def tell_figures(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
+        """Write the broker's figures that are new to the client, if it reads; arguments as for `system_messages`."""
+        subscriptions = self._subscribing.below_system_topics()
+        self.link.wants_figures = bool(subscriptions)
+        if not self._exchanges.is_held and not self.link.is_over:
+            for packet in system_messages(subscriptions, values, admits, self.link.separate_copies):
+                self._exchanges.write(packet)
 
     def hold(self, full: bool) -> None:
         """Report nothing as taken while the client does not read, so that no more is sent for it."""

@@ -20,7 +20,7 @@ from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
 from cluster.mqtt.rule_results import result_content, result_topic
 from cluster.mqtt.subscribing import Held, Subscribing
-from cluster.mqtt.topics import is_topic, topic_matches, topic_of_client
+from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, plain_content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
@@ -108,6 +108,8 @@ class Delivering:
     ) -> dict[str, PublishPacket]:
         """Return the packets for a notification, named as in `_copies`. mark: as in `Notify.redelivered`."""
         topic, content = _message(attributes, publisher)
+        if topic.startswith(BROKER_TOPICS):
+            return {}  # a client of the SDK must not pass for the broker
         by_number = self._subscribing.by_number
         if facts is not None and numbers[0] in by_number:
             topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, topic if publisher else "")
@@ -135,7 +137,7 @@ class Delivering:
         return packets
 
     def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[Held]]:
-        """Return the subscriptions that get the publication, by copy: their echo, or a shared one's text."""
+        """Return the subscriptions that get the publication, by `Held.copy_name`."""
         copies: dict[str, list[Held]] = {}
         for number in numbers:
             named = self._subscribing.by_number.get(number)
@@ -145,7 +147,7 @@ class Delivering:
             topics = held.asked.topic_filter
             if topics != topic and not topic_matches(topics, topic):
                 continue
-            matching = copies.setdefault(held.asked.text if held.asked.group else held.asked.echo, [])
+            matching = copies.setdefault(held.copy_name(self._link.separate_copies), [])
             if held not in matching:
                 matching.append(held)
         return copies

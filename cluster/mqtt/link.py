@@ -24,6 +24,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     where: the first topic level that announces a filter on the content; "" for none.
     kept_s: how long a session may be kept without a connection.
+    keep_alive_s: the longest keep-alive of a client of MQTT 5; 0 for any.
+    separate_copies: patterns of client ids; see `Link`.
     """
 
     frame_bytes: int = 1 << 20
@@ -33,6 +35,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     partial_packet_ms: int = 30_000
     where: str = "where"
     kept_s: int = 30 * 86_400
+    keep_alive_s: int = 0
+    separate_copies: tuple[str, ...] = ()
 
     @property
     def publication_bytes(self) -> int:
@@ -67,6 +71,8 @@ class Link:
     is_over:   the translation has ended the connection; nothing more is read or written.
     limit:     the longest packet that the client takes; 0 for any.
     explains:  the client wants to know in words what was wrong.
+    wants_figures: it may have a subscription below $SYS.
+    separate_copies: it gets a PUBLISH for each matching subscription that has an identifier.
     """
 
     def __init__(self) -> None:
@@ -79,6 +85,7 @@ class Link:
         self.is_over = False
         self.limit = 0
         self.explains = True
+        self.wants_figures = self.separate_copies = False
         self._requests = 0
 
     def write(self, packet: Packet) -> bool:

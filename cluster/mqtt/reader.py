@@ -240,7 +240,7 @@ class PacketReader:
         kind = first >> 4
         if kind == PacketType.PUBLISH:
             return malformed("a PUBLISH has QoS 3, or is a duplicate of QoS 0")
-        if any(one >> 4 == kind for one in self._allowed):
+        if kind and first not in _TO_SERVER | _TO_CLIENT:
             return malformed(f"{PacketType(kind).name} has flags that are reserved")
         return protocol_error(f"{PacketType(kind).name if kind else 'a packet of type 0'} must not come from this side")
 

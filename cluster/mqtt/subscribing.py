@@ -12,12 +12,12 @@ carries the client's text and options, behind an `or` that is never true.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 import msgspec
 
-from cluster.errors import FilterError, FilterNotPermittedError
+from cluster.errors import FilterError
 from cluster.language.printer import text_of
 from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import Link, Settings
@@ -32,6 +32,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
+from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"
@@ -39,10 +40,11 @@ POLICY = "drop_oldest"
 
 _REASONS = {
     FilterError.code: Reason.TOPIC_FILTER_INVALID,
-    FilterNotPermittedError.code: Reason.NOT_AUTHORIZED,
     "too_many": Reason.QUOTA_EXCEEDED,
 }
 """Code of Refused -> reason in SUBACK."""
+_NOT_PERMITTED = "never true: this user receives"
+"""How the reason begins if the permission rules a filter out; the code is that of any other bad filter."""
 
 
 _CARRIED = " or not true and mqtt == "
@@ -60,6 +62,7 @@ class Held(msgspec.Struct, eq=False):
     identifier: the client's own number for it, 0 for none.
     former:     the subscription with the same text that it replaces, until the connection point has answered.
     is_open:    None until it has answered; False if it has refused.
+    figures:    below $SYS, the values that it was last told of.
     since_us:   when the connection point had opened it, microseconds since 1970; 0 while it has not.
     """
 
@@ -70,6 +73,14 @@ class Held(msgspec.Struct, eq=False):
     former: Held | None = None
     since_us: int = 0
     is_open: bool | None = None
+    figures: Mapping[str, int | str] | None = None
+
+    def copy_name(self, separate: bool) -> str:
+        """Return a name that subscriptions have in common if one PUBLISH serves them all.
+
+        separate: the client can't take several subscription identifiers in one PUBLISH.
+        """
+        return self.asked.text if self.asked.group or (separate and self.identifier) else self.asked.echo
 
 
 class _Carried(msgspec.Struct, array_like=True):
@@ -116,6 +127,10 @@ class Subscribing:
         """Whether so many requests are underway that the next packet has to wait."""
         return len(self._asked) + len(self._closing) > UNANSWERED
 
+    def below_system_topics(self) -> list[Held]:
+        """Return the subscriptions to the broker's own figures."""
+        return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
+
     def subscribe(self, packet: SubscribePacket) -> None:
         """Open subscriptions. Raises ViolationError for a topic filter that breaks MQTT's rules."""
         read: list[TopicSubscription | FilterError] = []
@@ -153,6 +168,7 @@ class Subscribing:
             self._close(self._seconds.pop(asked.text, None))
         if retained:
             number = self._seconds[asked.text] = self._new_number()
+            former.figures = None
             carried.is_second = True
             self._request(answer, Held(number, asked, options, identifier), carried, retained=True)
 
@@ -167,6 +183,7 @@ class Subscribing:
         """Ask the connection point for a subscription. retained: it begins with what is retained."""
         asked = held.asked
         self.by_number[held.number] = held
+        self._link.wants_figures |= asked.topic_filter.startswith(SYSTEM_TOPICS)
         request = self._link.new_request()
         answer.missing += 1
         self._asked[request] = answer, len(answer.reasons) - 1, held
@@ -239,6 +256,8 @@ class Subscribing:
             else:
                 self.by_text[text] = self.by_number[held.number] = former
         answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
+        if frame.reason.startswith(_NOT_PERMITTED):
+            answer.reasons[place] = Reason.NOT_AUTHORIZED
         answer.explanation = answer.explanation or f"{held.asked.text}: {frame.reason}"
         answer.missing -= 1
         self._write(answer)
@@ -254,6 +273,7 @@ class Subscribing:
             properties = Properties(user_property=carried.where)
             asked = read_subscription(carried.options.topic_filter, properties, where=self._settings.where)
             held = self.by_number[number] = Held(number, asked, carried.options, carried.identifier, is_open=True)
+            self._link.wants_figures |= asked.topic_filter.startswith(SYSTEM_TOPICS)
             if carried.is_second or asked.text in self.by_text:
                 self._close(self._seconds.get(asked.text))
                 self._seconds[asked.text] = number

@@ -28,6 +28,7 @@ _LIKE = re.compile(r"[%_\\]")
 """What means something in a pattern of `like`."""
 
 SYSTEM_TOPICS = "$SYS/"
+BROKER_TOPICS = "$SYS/broker/"
 """Before the topics on which the broker tells its own figures."""
 
 OWN_TOPIC = "kittiwake/"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.mqtt.packets import (
     DisconnectPacket,
@@ -14,6 +15,7 @@ from cluster.mqtt.packets import (
     PubrecPacket,
     PubrelPacket,
     TopicRequest,
+    Will,
 )
 from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
@@ -201,3 +203,70 @@ def test_a_connection_point_dies(crashed: int) -> None:
         assert (again.payload, again.duplicate, new.payload, new.duplicate) == (b"1", True, b"2", False)
 
     in_cluster(body)
+
+
+def test_exchanges_go_on_under_their_packet_identifiers() -> None:
+    async def body(_: LocalCluster, one: int, other: int) -> None:
+        first = await Device(4).connect(one, "phone", clean_start=False)
+        await first.subscribe("air/#")
+        sent = [PublishPacket("air/1", b"%d" % n, qos, packet_id=n) for n, qos in enumerate((1, 2, 2, 1), 1)]
+        first.send(*sent)
+        done, released, *unanswered = [await first.get(PublishPacket) for _ in sent]
+        first.send(PubackPacket(done.packet_id), PubrecPacket(released.packet_id))
+        await first.get(PubrelPacket)
+        first.drop()
+
+        again = await Device(4).connect(other, "phone", clean_start=False)
+        assert await again.get(PubrelPacket) == PubrelPacket(released.packet_id)
+        for packet in unanswered:
+            assert await again.get(PublishPacket) == replace(packet, duplicate=True)
+        # The first is a repetition; the second is another message, as a device that has restarted may send it.
+        again.send(replace(sent[1], duplicate=True), replace(sent[2], payload=b"new"))
+        assert await again.message() == ("air/1", b"new")
+
+    in_cluster(body)
+
+
+def test_subscribing_again_keeps_the_backlog_and_gives_what_is_retained() -> None:
+    async def body(_: LocalCluster, one: int, other: int) -> None:
+        kept = {"clean_start": False, "properties": replace(HOUR, receive_maximum=1)}
+        phone = await Device().connect(one, "phone", **kept)
+        phone.send(PublishPacket("air/1", b"retained", 1, retain=True, packet_id=1))
+        await phone.get(PubackPacket)
+        await phone.subscribe(TopicRequest("air/#", 1, retain_handling=2))
+        for port in (other, one):
+            phone.send(DisconnectPacket())
+            await phone.ended()
+            await publish(one, b"1", b"2", b"3")
+            phone = await Device().connect(port, "phone", **kept)
+            await phone.subscribe("air/#")
+            await publish(one, b"4")
+            for payload in (b"1", b"2", b"3", b"retained", b"4"):
+                got = await phone.get(PublishPacket)
+                assert (got.payload, got.retain) == (payload, payload == b"retained")
+                phone.send(PubackPacket(got.packet_id))
+
+    in_cluster(body)
+
+
+def test_a_permission_holds_for_wills_repetitions_and_the_brokers_figures() -> None:
+    role = {"publish": 'topic == "mine"', "receive": 'topic in ("mine", "other", "$SYS/broker/bytes/sent")'}
+    users = {"roles": {"r": role}, "users": {"anna": {"role": "r", "secrets": [str(stored_secret("geheim-4711"))]}}}
+
+    async def body(_: LocalCluster, one: int, other: int) -> None:
+        login = {"clean_start": False, "username": "anna", "password": b"geheim-4711"}
+        watcher = await Device().connect(one, "watcher", **login)
+        await watcher.subscribe("#")
+        forbidden = PublishPacket("other", b"", 2, packet_id=1)
+        watcher.send(forbidden, PubrelPacket(1))  # without waiting for PUBREC
+        assert (await watcher.get(PubrecPacket)).reason == Reason.NOT_AUTHORIZED
+        for topic in ("other", "mine"):
+            device = await Device(4).connect(other, "device", will=Will(topic, b"gone"), **login)
+            device.send(forbidden)
+            await device.get(PubrecPacket)
+            device.drop()
+        assert await watcher.message() == ("mine", b"gone")
+        await watcher.subscribe("$SYS/#")
+        assert (await watcher.message())[0] == "$SYS/broker/bytes/sent"  # the last of all figures
+
+    in_cluster(body, users=users)

@@ -1,0 +1,91 @@
+"""The figures of the whole cluster that MQTT clients find below `$SYS/broker/`, under Mosquitto's names.
+
+They are not published, or every subscriber of the SDK with the filter `true` would get them, and the matched output.
+A connection point that has a subscriber asks the others for their figures, adds them up, and writes them to it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from importlib.metadata import version
+
+from cluster.connection_point.shared import Shared
+from cluster.messages import AboutFigures, AskBrokerFigures, BrokerFigures, Relay
+from cluster.mqtt.topics import BROKER_TOPICS
+
+ASK_AGAIN_MS = 1000
+"""After so long a question or its answer counts as lost."""
+
+
+class SystemTopics:
+    """Gathers the figures. gauges: returns those of this connection point. interval_s: how long figures are current.
+
+    bytes_received, bytes_sent: of the MQTT clients of this connection point.
+    _answers: by slot, to the question that was asked at `_asked_ms`, which is None while there is no question.
+    """
+
+    def __init__(self, shared: Shared, gauges: Callable[[], dict[str, int]], interval_s: int) -> None:
+        self._shared = shared
+        self._gauges = gauges
+        self._interval_ms = 1000 * interval_s
+        self.bytes_received = self.bytes_sent = 0
+        self.started_ms = 0
+        self._asked_ms: int | None = None
+        self._answers: dict[int, dict[str, int]] = {}
+        self._values: dict[str, int | str] = {}
+        self._current_until_ms = 0
+
+    def current(self) -> Mapping[str, int | str] | None:
+        """Return the values by topic, the same object until there are newer ones; None while they are asked for."""
+        shared = self._shared
+        is_due = self._asked_ms is None or shared.now_ms - self._asked_ms >= ASK_AGAIN_MS
+        if shared.now_ms >= self._current_until_ms and is_due and shared.view is not None and not shared.recovering:
+            self._asked_ms, self._answers = shared.now_ms, {}
+            shared.relay(Relay(shared.slot, list(shared.view.connection_points), AskBrokerFigures()))
+        # A little longer than until the next question, so that each client's turn comes while they are current.
+        return self._values if self._values and shared.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
+
+    def received(self, sender: int, content: AboutFigures) -> None:
+        """Answer a question, or take an answer."""
+        shared = self._shared
+        if shared.view is None or shared.recovering:
+            return
+        if isinstance(content, AskBrokerFigures):
+            shared.relay(Relay(shared.slot, [sender], BrokerFigures(self._own())))
+        elif self._asked_ms is not None:
+            self._answers[sender] = content.figures
+            if self._answers.keys() >= set(shared.view.connection_points):
+                self._add_up()
+
+    def _own(self) -> dict[str, int]:
+        gauges = self._gauges()
+        away = (
+            sum(session.connection is None for session in self._shared.sessions.values()) - gauges["durable_arriving"]
+        )
+        return {
+            "uptime": (self._shared.now_ms - self.started_ms) // 1000,
+            "clients/connected": gauges["sessions"],
+            "clients/disconnected": away,
+            "clients/total": gauges["sessions"] + away,
+            "subscriptions/count": gauges["subscriptions"],
+            "retained messages/count": gauges["valid_publications"],
+            "store/messages/count": gauges["valid_publications"] + gauges["queued"] + gauges["durable_queued"],
+            "messages/received": gauges["accepted"],
+            "messages/sent": gauges["notifications"],
+            "publish/messages/received": gauges["accepted"],
+            "publish/messages/sent": gauges["notifications"],
+            "publish/messages/dropped": gauges["dropped"],
+            "bytes/received": self.bytes_received,
+            "bytes/sent": self.bytes_sent,
+        }
+
+    def _add_up(self) -> None:
+        sums: Counter[str] = Counter()
+        for figures in self._answers.values():
+            sums.update(figures)
+        uptime_s = max(figures["uptime"] for figures in self._answers.values())
+        named = self._values.get(BROKER_TOPICS + "version") or f"kittiwake version {version('kittiwake')}"
+        values: dict[str, int | str] = {"version": named, **sums, "uptime": f"{uptime_s} seconds"}
+        self._values = {BROKER_TOPICS + name: value for name, value in values.items()}
+        self._asked_ms, self._current_until_ms = None, self._shared.now_ms + self._interval_ms

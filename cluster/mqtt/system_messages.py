@@ -1,0 +1,45 @@
+"""The broker's own figures, below `$SYS/broker/`, as messages for one client (`connection_point/system_topics.py`).
+
+A new subscription gets all that match, as retained messages; after that it gets those that have changed. They have QoS
+0 and are never queued. Filters and permissions see the attributes `topic` and `value`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+import msgspec
+
+from cluster.language.evaluate import evaluate
+from cluster.mqtt.packets import Properties, PublishPacket
+from cluster.mqtt.subscribing import Held
+from cluster.mqtt.topics import topic_matches
+
+SUBSCRIPTIONS_AT_ONCE = 32
+"""Of one client; its others follow in later calls, so that no client keeps the connection point busy."""
+
+
+def system_messages(
+    subscriptions: Iterable[Held], values: Mapping[str, int | str], admits: Callable[[bytes], bool], separate: bool
+) -> Iterator[PublishPacket]:
+    """Yield the values that these subscriptions have not had yet.
+
+    admits: whether the user may see a publication. separate: as for `Held.copy_name`.
+    """
+    due = [held for held in subscriptions if held.is_open and held.figures is not values][:SUBSCRIPTIONS_AT_ONCE]
+    for topic, value in values.items() if due else ():
+        attributes = {"topic": topic, "value": value}
+        if not admits(msgspec.msgpack.encode(attributes)):
+            continue
+        copies: dict[str, list[Held]] = {}
+        for held in due:
+            is_new = held.options.retain_handling < 2 if held.figures is None else held.figures.get(topic) != value
+            if is_new and topic_matches(held.asked.topic_filter, topic) and evaluate(held.asked.filter, attributes):
+                copies.setdefault(held.copy_name(separate), []).append(held)
+        for matching in copies.values():
+            retained = any(held.figures is None or held.options.retain_as_published for held in matching)
+            identifiers = tuple(held.identifier for held in matching if held.identifier)
+            properties = Properties(subscription_identifier=identifiers)
+            yield PublishPacket(matching[0].asked.echo + topic, str(value).encode(), 0, retained, properties=properties)
+    for held in due:
+        held.figures = values

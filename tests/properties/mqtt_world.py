@@ -1,0 +1,179 @@
+"""A whole cluster and MQTT clients that follow the standard, on a seeded schedule in which anything may break."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+
+import msgspec
+
+from cluster.config import Config, Layers, MqttSettings
+from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected, OperatorRequest, Tick
+from cluster.mqtt import packets
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.reader import PacketReader
+from cluster.testing.assembly import Assembly
+
+
+class KeptClient:
+    """A client of MQTT 5 with a kept session. Like most, it subscribes again on each connection.
+
+    to_publish: payloads that are to go out with QoS 2. got: (topic, payload) as its application gets them.
+    sending:    by packet identifier, the packet to send again. held: identifiers that wait for the broker's PUBREL.
+    up, down:   bytes on their way to the broker and from it; None is the broker's close.
+    """
+
+    reconnects = True
+
+    def __init__(self, name, *topics):
+        self.name, self.topics = name, topics
+        self.to_publish, self.got = deque(), []
+        self.sending, self.held = {}, set()
+        self.is_subscribed = not topics
+        properties = packets.Properties(session_expiry_interval=86_400, receive_maximum=3)
+        self.login = packets.ConnectPacket(version=5, client_id=name, clean_start=False, properties=properties)
+        self.lose()
+
+    def lose(self):
+        self.socket, self.is_in = None, False
+        self.up, self.down = deque(), deque()
+
+    def connect(self, socket):
+        self.socket, self._reader = socket, PacketReader(1 << 20, version=5)
+        self._send(self.login)
+
+    def _send(self, packet):
+        self.up.append(encode(packet, 5))
+
+    @property
+    def can_publish(self):
+        return self.is_in and self.to_publish and len(self.sending) < 3
+
+    def publish(self):
+        packet_id = min({1, 2, 3} - self.sending.keys())
+        packet = packets.PublishPacket("air/1", self.to_publish.popleft(), 2, packet_id=packet_id)
+        self.sending[packet_id] = msgspec.structs.replace(packet, duplicate=True)
+        self._send(packet)
+
+    def receive(self, data):
+        for packet in self._reader.feed(data):
+            match packet:
+                case packets.ConnackPacket(reason=0):
+                    self.is_in = True
+                    for again in self.sending.values():
+                        self._send(again)
+                    if self.topics:
+                        self._send(packets.SubscribePacket(9, tuple(packets.TopicRequest(t, 2) for t in self.topics)))
+                case packets.SubackPacket(reasons=reasons):
+                    assert set(reasons) == {2}
+                    self.is_subscribed = True
+                case packets.PublishPacket(packet_id=packet_id):
+                    if packet_id not in self.held:
+                        self.got.append((packet.topic, packet.payload))
+                    self.held.add(packet_id)
+                    self._send(packets.PubrecPacket(packet_id))
+                case packets.PubrelPacket(packet_id=packet_id):
+                    self.held.discard(packet_id)
+                    self._send(packets.PubcompPacket(packet_id))
+                case packets.PubrecPacket(packet_id=packet_id):
+                    self.sending[packet_id] = packets.PubrelPacket(packet_id)
+                    self._send(self.sending[packet_id])
+                case packets.PubcompPacket(packet_id=packet_id):
+                    del self.sending[packet_id]
+                case _:
+                    assert packet.reason not in (0x80, 0x81, 0x82, 0x93), packet
+
+
+class MqttWorld:
+    """The cluster, its clients and the time."""
+
+    def __init__(self, seed, clients, mqtt=None):
+        self.rng, self.clients = random.Random(seed), clients
+        self._now_ms, self._sockets = 1000, 0
+        config = Config(
+            layers=Layers(connection_points=2, access_points=2, matchers=2, exit_points=2), mqtt=mqtt or MqttSettings()
+        )
+        self.assembly = Assembly(config, self._output, self._time_us)
+
+    def _time_us(self):
+        return 1_800_000_000_000_000 + 1000 * self._now_ms
+
+    def _output(self, peer, number, data):
+        for client in self.clients:
+            if client.socket == (peer, number):
+                client.down.append(data)
+
+    def step(self):
+        """Let one thing happen; return False if there was nothing but time."""
+        assembly = self.assembly
+        moves = [(assembly.deliver, *lane) for lane in assembly.lanes]
+        moves += [(assembly.drain, peer) for peer in sorted(assembly.touched)]
+        if not moves or self.rng.random() < 0.1:  # disks are slower than lanes
+            moves += [(assembly.sync, peer, 1) for peer in assembly.unsynced()]
+        for client in self.clients:
+            if client.socket and client.socket[0] not in assembly.roles:
+                client.lose()
+            moves += [(self._carry_up, client)] if client.up else []
+            moves += [(self._carry_down, client)] if client.down else []
+            moves += [(client.publish,)] if client.can_publish else []
+        action, *arguments = self.rng.choice(moves) if moves and self.rng.random() > 0.005 else (self._tick,)
+        action(*arguments)
+        return bool(moves)
+
+    def _carry_up(self, client):
+        self.assembly.feed(client.socket[0], ClientBytes(client.socket[1], client.up.popleft(), self._time_us()))
+
+    def _carry_down(self, client):
+        data = client.down.popleft()
+        if data is None:
+            client.lose()
+        else:
+            client.receive(data)
+
+    def _tick(self):
+        self._now_ms += 200
+        for peer in (COORDINATOR_PEER, *self.assembly.roles):
+            self.assembly.feed(peer, Tick(self._now_ms))
+        for client in self.clients:
+            if client.reconnects and client.socket is None and self.assembly.serving:
+                self.connect(client, self.rng.choice(sorted(self.assembly.serving)))
+
+    def connect(self, client, peer):
+        self._sockets += 1
+        client.connect((peer, self._sockets))
+        self.assembly.feed(peer, ClientConnected(self._sockets, "127.0.0.1", "", "mqtt"))
+
+    def wait(self, seconds):
+        end_ms = self._now_ms + 1000 * seconds
+        self.run_until(lambda: self._now_ms >= end_ms)
+
+    def run_until(self, condition, faults=()):
+        """Go on until the condition holds and nothing is on its way. faults: happen in order, at random moments."""
+        faults, deadline_ms = deque(faults), self._now_ms + 300_000
+        while self.step() or faults or not condition():
+            assert self._now_ms < deadline_ms, "what is owed does not come"
+            if faults and self.rng.random() < 0.005:
+                faults.popleft()()
+
+    def cut(self):
+        """Break a client's connection; the broker may not notice."""
+        client = self.rng.choice(self.clients)
+        if client.socket and self.rng.random() < 0.7:
+            self.assembly.feed(client.socket[0], ClientClosed(client.socket[1]))
+        client.lose()
+
+    def crash(self, peer=None):
+        """Kill a slice, most often a connection point."""
+        assembly = self.assembly
+        peer = peer or self.rng.choice([*sorted(assembly.roles), *assembly.connection_points() * 3])
+        for client in self.clients:
+            if client.socket and client.socket[0] == peer:
+                client.lose()
+        assembly.crash(peer, lambda count: self.rng.randint(0, count))
+
+    def scale(self, **sizes):
+        """Ask for another size of a layer."""
+        layer = self.rng.choice(("connection_points", "connection_points", "access_points", "matchers", "exit_points"))
+        self.assembly.request(
+            OperatorRequest("scale", msgspec.json.encode(sizes or {layer: self.rng.choice((1, 1, 3))}))
+        )

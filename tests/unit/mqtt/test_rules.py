@@ -1,0 +1,93 @@
+"""Rules behind `then` in MQTT subscriptions, and the messages that their results become."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from cluster.mqtt.packets import (
+    DisconnectPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubackPacket,
+    SubscribePacket,
+    TopicRequest,
+)
+from cluster.mqtt.reasons import Reason
+from tests.unit.mqtt.device import Device
+from tests.unit.mqtt.test_connection import in_cluster
+from tests.unit.mqtt.test_kept_sessions import HOUR, publish
+
+ALARM = "where/* then when no2 > 40 per topic/"
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_an_alarm_begins_and_ends(version):
+    async def body(_, one, other):
+        phone = await Device(version).connect(other, "phone")
+        assert await phone.subscribe(TopicRequest(ALARM + "air/#", 1)) == (1,)
+        sensor = await Device().connect(one, "sensor")
+        sensor.send(*(PublishPacket("air/28", b'{"no2": %d}' % value) for value in (10, 50, 60, 20)))
+        for number, what, value in ((1, "entered", 50), (2, "left", 20)):
+            got = await phone.get(PublishPacket)
+            told = json.loads(got.payload)
+            assert (got.topic, got.qos) == (ALARM + "air/28", 1)
+            assert (told["what"], told["per"], told["number"]) == (what, "air/28", number)
+            assert told["attributes"] == {"no2": value, "topic": "air/28"}
+            assert got.properties.user_property[:2] == ((("$what", what), ("$per", "air/28")) if version == 5 else ())
+
+    in_cluster(body)
+
+
+def test_readings_keep_their_payload_and_reports_get_a_topic():
+    async def body(_, one, other):
+        thinned, summed = await Device().connect(other, "thinned"), await Device().connect(one, "summed")
+        await thinned.subscribe("air/28?* then only abs(x - told(x)) > 5 per who")
+        await summed.subscribe("air/#", properties=Properties(user_property=(("$where", "* then show sum(x) as n"),)))
+        payloads = [b'{ "x": %d, "who": "a\\u0000\\n" }' % value for value in (1, 2, 9)]
+        await publish(one, *payloads)
+        assert [await thinned.message(), await thinned.message()] == [("air/28", payloads[0]), ("air/28", payloads[2])]
+        for total in (1, 3, 12):
+            topic, payload = await summed.message()
+            assert (topic, json.loads(payload)["attributes"]) == ("air/report", {"n": total})
+
+    in_cluster(body)
+
+
+def test_a_kept_session_keeps_the_state_of_its_rule():
+    async def body(_, one, other):
+        asked = TopicRequest(ALARM + "air/#", 1)
+        first = await Device(4).connect(one, "phone", clean_start=False, properties=HOUR)
+        await first.subscribe(asked)
+        first.send(DisconnectPacket())
+        await first.ended()
+        await publish(one, b'{"no2": 50}')
+        again = await Device(4).connect(other, "phone", clean_start=False, properties=HOUR)
+        assert await again.subscribe(asked) == (1,)
+        await publish(one, b'{"no2": 60}', b'{"no2": 5}')
+        for what in ("entered", "left"):
+            got = await again.get(PublishPacket)
+            assert json.loads(got.payload)["what"] == what
+            again.send(PubackPacket(got.packet_id))
+
+    in_cluster(body)
+
+
+def test_what_is_refused_says_why():
+    async def body(_, one, other):
+        device = await Device().connect(one)
+        for text, why in {
+            "air/1?* then": "a rule is missing",
+            "air/1?* then sometimes": "sometimes",
+            ALARM + "air/1?* then every 1m": "one rule",
+            ALARM + "air/+/no2/#": "would also see other topics",
+            ALARM + "$SYS/#": "$SYS",
+        }.items():
+            device.send(SubscribePacket(1, (TopicRequest(text, 0),) * 2))
+            answer = await device.get(SubackPacket)
+            assert answer.reasons == (Reason.TOPIC_FILTER_INVALID,) * 2
+            assert why in answer.properties.reason_string.removeprefix(text)
+
+    in_cluster(body)

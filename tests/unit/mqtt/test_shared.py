@@ -1,0 +1,101 @@
+"""Shared subscriptions: one member of a group gets each message, over connection points and within its permission."""
+
+from __future__ import annotations
+
+from cluster.mqtt.packets import DisconnectPacket, Properties, PubackPacket, PublishPacket, TopicRequest
+from cluster.mqtt.reasons import Reason
+from cluster.users.secrets import stored_secret
+from tests.unit.mqtt.device import Device
+from tests.unit.mqtt.test_connection import in_cluster
+from tests.unit.mqtt.test_kept_sessions import HOUR
+
+
+async def member(port, name, *topics, version=5, where="", **login):
+    device = await Device(version).connect(port, name, **login)
+    properties = Properties(user_property=(("$where", where),) if where else ())
+    assert set(await device.subscribe(*(TopicRequest(one, 0) for one in topics), properties=properties)) == {0}
+    await device.subscribe(TopicRequest("end", 0))
+    return device
+
+
+async def shares(port, devices, count=100, **login):
+    """Publish numbers; return those that each device has got."""
+    sensor = await Device().connect(port, "sensor", **login)
+    sensor.send(*(PublishPacket(f"air/u{n % 2}", b"%d" % n) for n in range(count)), PublishPacket("end", b""))
+    found = [[] for _ in devices]
+    for device, own in zip(devices, found, strict=True):
+        while (message := await device.message())[0] != "end":
+            own.append(int(message[1]))
+    return found
+
+
+def test_each_group_gets_each_message_once():
+    async def body(cluster, one, other):
+        devices = [
+            await member(one, "a", "$share/work/air/#"),
+            await member(other, "b", "$share/work/air/#", version=4),
+            await member(other, "c", "$share/work/where/value > 97/air/#"),
+            await member(one, "d", "$share/archive/air/#", "air/+"),
+        ]
+        for sizes in ({"matchers": 3}, {"exit_points": 2, "matchers": 1}):
+            await cluster.admin.scale(**sizes)
+            a, b, filtered, twice = await shares(one, devices)
+            assert sorted(a + b) == list(range(100))
+            assert min(len(a), len(b)) > 15  # seven standard deviations
+            assert a == sorted(a)
+            assert filtered == [98, 99]
+            assert twice == sorted([*range(100)] * 2)
+
+    in_cluster(body)
+
+
+def test_a_member_is_chosen_among_those_whose_filter_matches():
+    async def body(_, one, other):
+        low = await member(one, "low", "$share/g/air/#", where="value < 50")
+        high = await member(other, "high", "$share/g/air/#", where="value >= 50")
+        assert await shares(one, [low, high]) == [list(range(50)), list(range(50, 100))]
+
+    in_cluster(body)
+
+
+def test_permissions_hold_and_another_role_takes_nothing_away():
+    roles = {
+        "own": {"receive": 'topic == "air/{user}" or topic == "end"'},
+        "all": {"publish": "all", "receive": "all"},
+    }
+    secrets = [str(stored_secret("geheim-4711"))]
+    users = {name: {"role": "all" if name == "boss" else "own", "secrets": secrets} for name in ("u0", "u1", "boss")}
+
+    async def body(_, one, other):
+        devices = [await member(one, "x", "$share/g/air/#", username=name, password=b"geheim-4711") for name in users]
+        found = await shares(other, devices, 20, username="boss", password=b"geheim-4711")
+        assert found == [list(range(0, 20, 2)), list(range(1, 20, 2)), list(range(20))]
+
+    in_cluster(body, users={"roles": roles, "users": users})
+
+
+def test_a_member_that_is_away_gets_only_what_no_other_can_take():
+    async def body(_, one, other):
+        away = await member(one, "away", "$share/g/air/#", properties=HOUR)
+        away.send(DisconnectPacket())
+        await away.ended()
+        present = await member(other, "present", "$share/g/air/#", where="value > 0")
+        assert await shares(one, [present]) == [list(range(1, 100))]
+        back = await Device().connect(other, "away", clean_start=False, properties=HOUR)
+        assert [await back.message(), await back.message()] == [("air/u0", b"0"), ("end", b"")]
+        assert all(len(share) > 15 for share in await shares(one, [present, back]))
+
+    in_cluster(body)
+
+
+def test_nothing_retained_and_no_rule():
+    async def body(_, one, other):
+        device = await Device().connect(one)
+        assert device.answer.properties.shared_subscription_available is None
+        device.send(PublishPacket("air/1", b"7", 1, retain=True, packet_id=1))
+        await device.get(PubackPacket)
+        assert await shares(one, [await member(other, "late", "$share/g/air/#")], 1) == [[0]]
+        refused = await device.subscribe("$share/g/air/1?* then every 1m", "$share/g/$SYS/#")
+        assert refused == (Reason.TOPIC_FILTER_INVALID,) * 2
+
+    in_cluster(body)

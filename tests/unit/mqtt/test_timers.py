@@ -1,0 +1,142 @@
+"""What depends on time, on a simulated clock: delayed wills, the longest keep-alive, the figures below `$SYS`."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.config import MqttSettings
+from cluster.messages import ClientClosed
+from cluster.mqtt import packets
+from cluster.mqtt.packets import Properties, PublishPacket, TopicRequest, Will
+from tests.properties.mqtt_world import KeptClient, MqttWorld
+
+
+class Scripted(KeptClient):
+    """A client that connects once, and sends what the test says."""
+
+    reconnects = False
+
+    def __init__(self, world, name, slot=0, *topics, **login):
+        super().__init__(name)
+        self.came, self._world = [], world
+        self.login = packets.ConnectPacket(version=5, client_id=name, **login)
+        world.clients.append(self)
+        world.connect(self, world.assembly.connection_points()[slot])
+        self.say(*(packets.SubscribePacket(1, (TopicRequest(topic, 0),)) for topic in topics))
+
+    def receive(self, data):
+        self.came += self._reader.feed(data)
+
+    def say(self, *said):
+        for packet in said:
+            self._send(packet)
+        self._world.wait(0)
+
+    def drop(self):
+        self._world.assembly.feed(self.socket[0], ClientClosed(self.socket[1]))
+        self.lose()
+
+    def messages(self):
+        came, self.came = self.came, []
+        return [(one.topic, one.payload.decode()) for one in came if isinstance(one, PublishPacket)]
+
+
+@pytest.fixture
+def world():
+    made = MqttWorld(0, [], MqttSettings(keep_alive_s_max=60))
+    made.wait(1)
+    return made
+
+
+def lamp(world, delay_s, expires_s=3600, slot=1):
+    will = Will("lamp/state", b"offline", 1, True, Properties(will_delay_interval=delay_s))
+    kept = Properties(session_expiry_interval=expires_s)
+    return Scripted(world, "lamp", slot, clean_start=False, will=will, properties=kept)
+
+
+WILL = [("lamp/state", "offline")]
+
+
+@pytest.mark.parametrize(("delay_s", "expires_s"), [(5, 3600), (3600, 5)])
+def test_a_will_comes_after_its_delay_or_with_the_end_of_the_session(world, delay_s, expires_s):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    lamp(world, delay_s, expires_s).drop()
+    world.wait(4)
+    assert watcher.messages() == []
+    world.wait(3)
+    assert watcher.messages() == WILL
+    world.wait(7)
+    assert watcher.messages() == []
+    assert Scripted(world, "late", 0, "lamp/#").messages() == WILL
+
+
+def test_no_will_if_the_client_is_back_in_time_or_says_goodbye(world):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    lamp(world, 3).drop()
+    back = lamp(world, 0, slot=0)
+    world.wait(5)
+    back.say(packets.DisconnectPacket())
+    world.wait(5)
+    assert watcher.messages() == []
+
+
+@pytest.mark.parametrize("expires_s", [0, 60])
+def test_a_clean_start_ends_the_session_and_so_publishes_the_will(world, expires_s):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    lamp(world, 600).drop()
+    Scripted(world, "lamp", 0, properties=Properties(session_expiry_interval=expires_s))
+    assert watcher.messages() == WILL
+
+
+def test_the_will_of_a_replaced_connection_comes_before_what_the_new_one_publishes(world):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    lamp(world, 0)
+    lamp(world, 0, slot=0).say(PublishPacket("lamp/state", b"online", retain=True))
+    assert watcher.messages() == [*WILL, ("lamp/state", "online")]
+    assert Scripted(world, "late", 0, "lamp/#").messages() == [("lamp/state", "online")]
+
+
+@pytest.mark.parametrize("delay_s", [0, 5])
+@pytest.mark.parametrize("event", ["crashes", "leaves"])
+def test_a_will_outlives_its_connection_point(world, event, delay_s):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    device = lamp(world, delay_s)
+    if event == "crashes":
+        world.crash(device.socket[0])
+    else:
+        world.scale(connection_points=1)
+    world.wait(20)
+    assert watcher.messages() == WILL
+
+
+def test_the_longest_keep_alive(world):
+    clients = [Scripted(world, f"c{asked}", keep_alive=asked) for asked in (0, 60, 600)]
+    assert [client.came[0].properties.server_keep_alive for client in clients] == [60, None, 60]
+    world.wait(93)
+    assert [client.came[-1].reason for client in clients] == [0x8D] * 3
+
+
+def test_the_figures_are_those_of_the_whole_cluster(world):
+    everything = Scripted(world, "everything", 1, "#")
+    everything.say(PublishPacket("air/1", b"1", retain=True))
+    lamp(world, 600).drop()
+    crowd = Scripted(world, "crowd", 1, "where/value > 3/$SYS/broker/clients/connected")
+    monitor = Scripted(world, "monitor", 0, "$SYS/#")
+    world.wait(1)
+    assert all(one.retain for one in monitor.came if isinstance(one, PublishPacket))
+    first = {topic.removeprefix("$SYS/broker/"): value for topic, value in monitor.messages()}
+    assert [first[f"clients/{name}"] for name in ("connected", "disconnected", "total")] == ["3", "1", "4"]
+    assert (
+        first["publish/messages/received"] == first["publish/messages/sent"] == first["retained messages/count"] == "1"
+    )
+    assert first["version"].startswith("kittiwake version ")
+    assert int(first["uptime"].removesuffix(" seconds")) < 10
+    assert min(int(first["bytes/received"]), int(first["bytes/sent"])) > 50
+
+    Scripted(world, "another", 1)
+    world.wait(11)
+    changed = dict(monitor.messages())
+    assert changed["$SYS/broker/clients/connected"] == "4"
+    assert "$SYS/broker/version" not in changed
+    assert crowd.messages() == [("where/value > 3/$SYS/broker/clients/connected", "4")]
+    assert everything.messages() == [("air/1", "1")]
