@@ -23,7 +23,7 @@ from cluster.config import Config
 from cluster.errors import FilterError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import parse
-from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK, subscription_id
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
@@ -99,7 +99,10 @@ async def way_to(
     if number is None:
         number = 0 if client is None else await _likeliest(client, publication, recipients)
     attributes, publisher, sequence, _, _ = publication
-    why = await admin.why(attributes, client_id=client_id, number=number, publisher=publisher, sequence=sequence)
+    who: Document = {"client_id": client_id}
+    if client is not None:  # by its id the coordinator finds only a client that is connected
+        who = {"subscription": subscription_id(client["client"], number)}
+    why = await admin.why(attributes, **who, publisher=publisher, sequence=sequence)
     subscription = (why.get("subscriber") or {}).get("subscription")
     return {
         **way_of(publication, recipients, client_id, why).shown(),
