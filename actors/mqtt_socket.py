@@ -47,11 +47,13 @@ class MqttSocket(ClientSocket):
             self._has_begun = True
             if self._clients.read_buffer[0] == GET:
                 self._web = self._upgrade()
+        if self._linger is not None:
+            return
+        data = self._clients.read_buffer[:nbytes].tobytes()
         if self._web is None:
-            super().buffer_updated(nbytes)
-        elif self._linger is None:
-            data = self._web.received(bytes(self._clients.read_buffer[:nbytes]))
-            if data:
+            self._clients.received(self, data)
+        else:
+            if data := self._web.received(data):
                 self._clients.received(self, data)
             self._answer()
 

@@ -66,7 +66,7 @@ class _Unanswered(msgspec.Struct, gc=False):
     """A publication that is not acknowledged.
 
     clearing: the request that must be done as well before the client gets its answer; 0 for none.
-    refused:  it was not passed on, so it has no sequence of its own, but that of the publication before it.
+    refused:  it was not passed on, so its sequence is 0: it waits only for the answers before its own.
     """
 
     sequence: int
@@ -130,7 +130,7 @@ class Publishing:
             return True
         if packet.topic.startswith(_BROKERS_OWN):
             self._count(packet)
-            self._unanswered.append(_Unanswered(self._next - 1, 0, packet.packet_id, packet.qos, refused=True))
+            self._unanswered.append(_Unanswered(0, 0, packet.packet_id, packet.qos, refused=True))
             self._answer()
             return True
         if self._packed is None or self._packed[0] is not packet:

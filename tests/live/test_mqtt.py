@@ -86,7 +86,7 @@ def test_aiomqtt(ports: list[int]) -> None:
 
 
 def test_the_benchmark_of_devices() -> None:
-    small = ["--clients", "20", "--seconds", "1", "--json"]
+    small = ["--clients", "20", "--filters", "3", "--seconds", "1", "--json"]
     figures = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))
     assert figures["kittiwake"]["publications"] >= 20
     assert figures["kittiwake"]["delay_ms"]["p50"] > 0

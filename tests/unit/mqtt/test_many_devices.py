@@ -1,0 +1,219 @@
+"""Many small devices: the direct paths give what the general ones give, and periodic work reaches every connection."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from collections import defaultdict
+
+import pytest
+
+from cluster.config import Config, Flow
+from cluster.connection_point.direct_intake import DirectIntake
+from cluster.connection_point.sweep import Sweep
+from cluster.messages import (
+    COORDINATOR_PEER,
+    MATCHER,
+    ClientBytes,
+    ClientClosed,
+    ClientConnected,
+    ClientReads,
+    Died,
+    Peer,
+    Tick,
+)
+from cluster.mqtt.delivering import Delivering
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import (
+    ConnectPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubscribePacket,
+    TopicRequest,
+    Will,
+)
+from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.reader import PacketReader
+from cluster.testing.assembly import Assembly
+
+
+class Fleet:
+    """A cluster with MQTT 5 clients, known by number. Client 0 subscribes to everything."""
+
+    def __init__(self, devices, flow=None, **login):
+        self.written = defaultdict(bytearray)
+        self.closed = set()
+        self.now_ms = 1000
+        self.assembly = Assembly(Config(flow=flow or Flow()), self._write)
+        self.settle()
+        (self.peer,) = self.assembly.connection_points()
+        self.wait(50)
+        for number in range(devices + 1):
+            self.assembly.feed(self.peer, ClientConnected(number, protocol="mqtt"))
+            self.send({number: ConnectPacket(version=5, client_id=f"device-{number}", **(login if number else {}))})
+        self.send({0: SubscribePacket(1, (TopicRequest("#", 0),))})
+        self.settle()
+
+    def _write(self, _, number, data):
+        if data is None:
+            self.closed.add(number)
+        else:
+            self.written[number] += data
+
+    def send(self, packets):
+        data = {number: one if isinstance(one, bytes) else encode(one, 5) for number, one in packets.items()}
+        self.assembly.feed(self.peer, ClientReads([ClientBytes(*read, 1000 * self.now_ms) for read in data.items()]))
+
+    def step(self):
+        for peer in sorted(self.assembly.touched):
+            self.assembly.drain(peer)
+        for peer in self.assembly.unsynced():
+            self.assembly.sync(peer)
+        if self.assembly.lanes:
+            self.assembly.deliver(*next(iter(self.assembly.lanes)))
+
+    def settle(self):
+        while self.assembly.touched or self.assembly.lanes or self.assembly.unsynced():
+            self.step()
+
+    def wait(self, milliseconds):
+        for _ in range(milliseconds // 50):
+            self.now_ms += 50
+            self.assembly.feed(self.peer, Tick(self.now_ms))
+            self.settle()
+
+    def got(self, number, kind=PublishPacket):
+        packets = PacketReader(1 << 24, version=5).feed(bytes(self.written[number]))
+        return [packet for packet in packets if isinstance(packet, kind)]
+
+    def gauges(self):
+        return self.assembly.roles[self.peer].gauges()
+
+
+def all_received(seed):
+    """Return all that each client gets as devices publish and subscribe at random."""
+    rng, fleet = random.Random(seed), Fleet(4)
+    for packet_id in range(1, 150):
+        number, qos, flags = rng.randint(1, 4), rng.randrange(2), [rng.random() < 0.3 for _ in range(3)]
+        if rng.random() < 0.06:
+            topics = rng.choice(["a/#", "a/+/c/#", "a/b", "where/n > 1/a/#", "$own/#", "$share/group/a/#"])
+            request = TopicRequest(topics, qos, flags[0] and topics[0] != "$", flags[1])
+            packet = SubscribePacket(1000, (request,), Properties(subscription_identifier=(7,) * flags[2]))
+        else:
+            topic = rng.choice(["a", "a/b", "a/b/c", "a/x/y/c", "a/ñ", "$own/x", "$SYS/x"])
+            payload = rng.choice([b'{"n": 1}', b'{"n": 2}', b"ON", b"", b"\xff", b"x" * 200, b"x" * 70_000])
+            properties = Properties(content_type="text/plain" if flags[1] else None)
+            packet = PublishPacket(topic, payload, qos, flags[0], False, packet_id * qos, properties)
+        fleet.send({number: packet})
+        fleet.settle()
+        fleet.wait(50)
+    assert not fleet.closed
+    return [(fleet.got(number), fleet.got(number, PubackPacket)) for number in range(5)]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_direct_paths_change_nothing_that_clients_get(seed, monkeypatch):
+    direct = all_received(seed)
+    monkeypatch.setattr(DirectIntake, "publish", lambda *_: False)
+    monkeypatch.setattr(Delivering, "_send_plain", lambda *_: False)
+    assert len(direct[0][0]) > 50
+    assert direct == all_received(seed)
+
+
+def test_flat_payloads_are_read_like_any_other(monkeypatch):
+    rng = random.Random(1)
+    names = ["a", "b", "c", "d", "", "topic", "ñ" * 64, "ñ" * 129, "\\u0000content", "\0"]
+    values = ["1", "-0", "1.0", "1e999", str(2**63), str(2**64), str(-(2**63) - 1), "true", "null", "[1]", '{"x": 1}']
+    values += ['"ON"', f'"{"ñ" * 200}"', "NaN"]
+    members = [[f'"{rng.choice(names)}": {rng.choice(values)}' for _ in range(rng.randrange(5))] for _ in range(5000)]
+    payloads = [f"{{{', '.join(some)}}}".encode() for some in members]
+
+    def read():
+        reader = PayloadReader(attributes=4, string_bytes=300)
+        return [(repr(reader.attributes("t", payload, 1)), reader.left_out) for payload in payloads]
+
+    flat = read()
+    monkeypatch.setattr(PayloadReader, "_read_flat", lambda *_: None)
+    assert flat == read()
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_device_with_little_credit_loses_nothing_and_keeps_its_order_while_a_matcher_dies(seed):
+    rng = random.Random(seed)
+    flow = Flow(publish_window=5) if seed % 2 else Flow(publish_window_bytes=4000, publish_floor_bytes=4000)
+    fleet = Fleet(1, flow, will=Will("t", b"gone"))
+    payloads = [b"%d" % number + b" " * rng.choice([0, 0, 900, 3000]) for number in range(150)]
+    for number, payload in enumerate(payloads):
+        qos = int(number % 10 == 9)
+        fleet.send({1: PublishPacket("t", payload, qos, packet_id=number * qos)})
+        if number == 75:
+            matcher = Peer(MATCHER, 0)
+            died = Died(matcher, fleet.assembly.incarnations[matcher], "killed")
+            fleet.assembly.crash(matcher)
+            fleet.assembly.feed(COORDINATOR_PEER, died)
+        for _ in range(rng.randrange(12)):
+            fleet.step()
+    fleet.wait(3000)
+    fleet.assembly.feed(fleet.peer, ClientClosed(1))
+    fleet.settle()
+    assert [packet.payload for packet in fleet.got(0)] == [*payloads, b"gone"]
+    assert [packet.packet_id for packet in fleet.got(1, PubackPacket)] == list(range(9, 150, 10))
+    assert fleet.gauges()["unacknowledged_bytes"] == fleet.gauges()["in_flight"] == 0
+
+
+def test_a_burst_of_several_windows_is_written_without_waiting_for_a_tick():
+    fleet = Fleet(1)
+    fleet.send({1: encode(PublishPacket("t", b"1"), 5) * 6000})
+    fleet.settle()
+    assert len(fleet.got(0)) == 6000
+
+
+def test_a_stream_whose_reads_all_end_within_a_packet_is_not_taken_for_stuck():
+    fleet, packet = Fleet(1), encode(PublishPacket("t", b"1"), 5)
+    fleet.send({1: packet[:3]})
+    for _ in range(15):
+        fleet.send({1: packet[3:] + packet + packet[:3]})
+        fleet.wait(1000)
+    assert not fleet.closed
+    fleet.wait(11_000)
+    assert fleet.closed == {1}
+
+
+def test_of_many_devices_exactly_the_silent_ones_are_closed_and_the_gauges_follow():
+    fleet = Fleet(1200, keep_alive=2)
+    fleet.send({number: SubscribePacket(1, (TopicRequest(f"set/{number}", 0),)) for number in range(1, 1201)})
+    for _ in range(4):
+        fleet.send({number: PublishPacket("t", b"1") for number in range(2, 1201, 2)})
+        fleet.wait(2000)
+    assert fleet.closed == set(range(1, 1201, 2))
+    assert fleet.gauges()["subscriptions"] == 601
+
+
+def test_a_device_takes_less_than_16_kb_in_all_machines():
+    """The socket takes 2 kB more; the goal is 20."""
+
+    def held(devices):
+        tracemalloc.start()
+        try:
+            fleet = Fleet(devices)
+            fleet.send({number: PublishPacket(f"t/{number}", b"1") for number in range(1, devices + 1)})
+            fleet.settle()
+            return tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+
+    Fleet(1)  # loads the index
+    assert (held(201) - held(1)) / 200 < 16_000
+
+
+def test_a_sweep_visits_what_stays_once_a_second_in_even_portions():
+    table = {number: number for number in range(10_000)}
+    sweep = Sweep(table)
+    portions = [list(sweep.portion(50))]
+    del table[9999]
+    table[10_000] = 10_000
+    portions += [list(sweep.portion(50)) for _ in range(19)]
+    assert max(map(len, portions)) == 501
+    assert [number for portion in portions for number in portion] == list(range(9999))
+    assert list(sweep.portion(1000)) == list(table)
