@@ -14,13 +14,15 @@ both sessions have the same ones.
                only a change that was under way when the move began makes the two differ, and what is matched while a
                change is under way may come or not, but not out of order
 
-What the rule of a subscription tells depends on what it has seen. The two sessions have not seen the same, so what the
-former one tells is delivered until its end; then the new one's, which begins with `restarted`.
+The rules of subscriptions run in the former session until its end, and then hand their state to the new one
+(`connection_point/fold_moves.py`). If either connection is lost meanwhile, they begin anew with `restarted`.
 
 A notification is the same if publisher, instance and sequence are. What is held is within the new connection's credit.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from cluster.client.columns import Key, ReceivedNotification, split
 from cluster.client.delivery import Delivery
@@ -41,9 +43,12 @@ from cluster.wire.frames import (
 
 
 class FormerSession:
-    """Takes what comes on the former connection. reader: holds the part of a frame that has come already."""
+    """Takes what comes on the former connection. reader: holds the part of a frame that has come already.
 
-    def __init__(self, reader: FrameReader, delivery: Delivery) -> None:
+    unwritten: frames that are still to be written there.
+    """
+
+    def __init__(self, reader: FrameReader, delivery: Delivery, unwritten: Iterable[bytes] = ()) -> None:
         self._reader = reader
         self._delivery = delivery
         self._held: dict[Key, ReceivedNotification] = {}
@@ -51,7 +56,11 @@ class FormerSession:
         self._held_told: list[Notify] = []
         self._arrived = delivery.received
         self.over = False
-        self._output: list[bytes] = []
+        self.is_whole = False
+        """Whether everything up to the broker's Bye has come."""
+        self.successor: int | None = None
+        """From the Welcome of the new session."""
+        self._output = list(unwritten)
 
     def take_output(self) -> list[bytes]:
         """Return the frames to write on the former connection."""
@@ -61,7 +70,7 @@ class FormerSession:
     def confirm(self) -> None:
         """Tell the former connection point that the new session holds every subscription."""
         if not self.over:
-            self._output.append(encode_frame(Moved()))
+            self._output.append(encode_frame(Moved(self.successor)))
 
     def leave(self) -> None:
         """Say goodbye on the former connection, as the client closes."""
@@ -87,7 +96,7 @@ class FormerSession:
                     case Ping():
                         self._output.append(encode_frame(Pong()))
                     case Bye():
-                        self.over = True
+                        self.over = self.is_whole = True
                     case _:
                         pass  # answers and acknowledgements: all of that is asked for again on the new connection
         except CodecError:

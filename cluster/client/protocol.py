@@ -52,6 +52,7 @@ from cluster.wire.frames import (
     Hello,
     Judged,
     Move,
+    MoveOver,
     Notify,
     NotifyValid,
     Ping,
@@ -68,6 +69,7 @@ SILENT_TICKS_MAX = 3
 
 State = Literal["no connection", "greeting", "open", "leaving", "ended"]
 _PONG = encode_frame(Pong())
+_MOVE_OVER = {is_whole: encode_frame(MoveOver(is_whole)) for is_whole in (False, True)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +159,8 @@ class ClientProtocol:
                 max_deliver=self.durable.max_deliver,
                 session=self._session or 0,
             )
+        elif self.former is not None:
+            hello = msgspec.structs.replace(hello, moving=True)
         self._output = [encode_frame(hello)]
 
     def connection_lost(self) -> None:
@@ -437,6 +441,10 @@ class ClientProtocol:
         self.welcome = welcome
         self.client_id = welcome.client_id or self._asked_id
         outcomes.append(Opened(welcome))
+        if self.former is not None:
+            self.former.successor = welcome.successor
+        elif welcome.successor is not None:
+            self._output.append(_MOVE_OVER[False])  # the former connection has ended since Hello
         self._told_restored = False
         returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
         held = self._resume(welcome) if self.durable is not None else ()
@@ -458,7 +466,8 @@ class ClientProtocol:
     def part(self) -> FormerSession:
         """Begin to move: end the connection here, and return the machine that takes what still comes on it."""
         assert self.former is None, "a client has one former session"
-        self.former = FormerSession(self._reader, self.delivery)
+        unwritten = [frame for frame in self._output if frame in _MOVE_OVER.values()]  # of a move that has just ended
+        self.former = FormerSession(self._reader, self.delivery, unwritten)
         self.connection_lost()
         return self.former
 
@@ -467,6 +476,8 @@ class ClientProtocol:
         former, self.former = self.former, None
         assert former is not None, "no move is under way"
         touched = former.end()
+        if self.state == "open" and former.successor is not None:
+            self._output.append(_MOVE_OVER[former.is_whole])
         self.requests.go_on()
         return touched
 

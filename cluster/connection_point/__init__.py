@@ -57,6 +57,8 @@
     folded_subscription    the data of one such subscription
     fold_store             its state on disk, in a durable session
     fold_resumption        how it goes on after a crash or a move
+    fold_moves             its state follows a client that moves, in a session that is not durable
+    session_rules          what such a session keeps for that
     filter_judge           whether a subscription can match what is published
     why                    what is known of one notification, for an operator who asks
     client_list            which clients there are and how they keep up, for an operator who asks

@@ -113,7 +113,10 @@ class ClientRequests:
                 if end_session and session.durable is not None:
                     parts.durable_sessions.end(session)
                 self._shared.out.append(CloseClient(connection.number))
-            case frames.Moved():
+            case frames.MoveOver(is_whole):
+                parts.fold_moves.move_over(session, is_whole=is_whole)
+            case frames.Moved(successor):
+                parts.fold_moves.moved(session, successor)
                 session.moved = True
                 parts.client_departure.see_emptied()
             case frames.Hello():

@@ -8,12 +8,15 @@ A subscription whose state is missing or unreadable begins anew, and its client 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
-from cluster.connection_point.folded_subscription import FoldedSubscription, MovedFold, Sequences
+from cluster.connection_point.folded_subscription import FoldedSubscription, MovedFold
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.records import Session
+from cluster.connection_point.session_rules import Sequences
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
 from cluster.folding.subscription import read_subscription
@@ -82,8 +85,17 @@ class FoldResumption:
             self.resume(folded, states.get(folded.number), marks)
         self._folds.see_permission(session)
 
-    def resume(self, folded: FoldedSubscription, state: MovedFold | None, marks: Sequences) -> None:
-        """Give a subscription its state, then the readings that came meanwhile and are not in it."""
+    def resume(
+        self,
+        folded: FoldedSubscription,
+        state: MovedFold | None,
+        marks: Sequences,
+        restarted: Callable[[FoldedSubscription], None] = lambda _: None,
+    ) -> None:
+        """Give a subscription its state, then the readings that came meanwhile and are not in it.
+
+        restarted: called before these readings, if the subscription has to begin anew.
+        """
         session, backlog = folded.session, folded.backlog
         came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
         is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
@@ -91,6 +103,7 @@ class FoldResumption:
         self._folds.store.erase(folded)
         if folded.query is not None and (state is None or not _load(folded, state) or not is_whole):
             folded = self._folds.restart(folded)
+            restarted(folded)
         self._folds.store.changed(folded)
         self._folds.schedule(folded)
         initial, guard = session.subscriptions.initials.get(folded.number), session.guard

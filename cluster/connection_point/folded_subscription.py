@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
 from cluster.connection_point.records import Session
+from cluster.connection_point.session_rules import Sequences
 from cluster.folding.fold import Fold
 from cluster.folding.keys import Key
 from cluster.folding.query import Query
@@ -17,8 +18,6 @@ from cluster.folding.rows import Arrival, FoldBudget, size_of
 
 Taken = deque[tuple[int, int, str, int, int, Key | None]]
 """What folds have taken: client, subscription, publisher, sequence, when it was taken in, and the key of its row."""
-Sequences = dict[tuple[str, int], int]
-"""(publisher, instance) -> a sequence."""
 
 
 class Backlog:
@@ -91,7 +90,6 @@ class FoldedSubscription:
     fold:         None when the subscription is closed, or has ended with `failure`, the payload of `ended`.
     awaits_valid: the fold is given what is valid first; live readings go to the backlog.
     awaits_state: its state is still at the connection point that the session leaves; readings go to the backlog.
-    taken_before: up to where that connection point took each publisher, for a session that is not durable.
     due_us:       the earliest time for which `Folds` has it in its heap.
     recorder, saved_status, saved_places: for `fold_store.py`: what is on disk of the fold, the status and the backlog.
     """
@@ -106,7 +104,6 @@ class FoldedSubscription:
     failure: dict[str, Any] | None = None
     awaits_valid: bool = False
     awaits_state: bool = False
-    taken_before: Sequences = field(default_factory=dict)
     due_us: int | None = None
     recorder: FoldRecorder | None = None
     saved_status: bytes = b""

@@ -10,9 +10,10 @@ still while matches can't come: during a recovery, and as long after it. For a c
 becomes due: what it is told comes late, with its true time, and does not pile up.
 
 The folds of a durable session are on disk as well (`fold_store.py`), and go on after a crash or a move
-(`fold_resumption.py`). Those of other sessions end with the connection: a client that opens a subscription again says
-so, and is told "restarted" first. So it is when the permission of its user changes, as a fold holds readings that the
-user may not receive any more. Plain subscriptions pay one look at an empty dict for each share of a frame.
+(`fold_resumption.py`). Those of other sessions move with their client (`fold_moves.py`), and end with a connection that
+is lost: a client that opens a subscription again says so, and is told "restarted" first. So it is when the permission
+of its user changes, as a fold holds readings that the user may not receive any more. Plain subscriptions pay a look at
+an empty dict for each share of a frame.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ class Folds:
         """Begin to fold a subscription, or go on: its state stays while its rule is the same.
 
         filter: what stands before the rule.
-        again: it was open on an earlier connection, so the client is told that its state begins anew.
+        again: it was open on an earlier connection, so its state begins anew, unless the client moves here.
         valid: it is given what is valid first: `take_valid`.
         """
         former = session.folds.get(number)
@@ -115,9 +116,12 @@ class Folds:
             return
         self.close(session, number)
         if query is not None:
-            self.begin(session, number, filter, query).awaits_valid = valid
-            if again or former is not None:
-                self._tell_restarted(session.folds[number])
+            folded = self.begin(session, number, filter, query)
+            folded.awaits_valid = valid
+            if again and session.rules.coming is not None:
+                folded.awaits_state = True
+            elif again or former is not None:
+                self._tell_restarted(folded)
 
     def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription:
         """Give a subscription an empty fold; none without a query."""
@@ -149,7 +153,6 @@ class Folds:
         self.close(session, former.number)
         folded = self.begin(session, former.number, former.filter, former.query)
         folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
-        folded.taken_before = former.taken_before
         if folded.awaits_state:
             folded.backlog.dropped["", 0] = 1  # a reading that no state has taken: it is told when the state comes
         else:
@@ -205,8 +208,8 @@ class Folds:
     def see_permission(self, session: Session) -> None:
         """Restart the session's rules if its user may receive something else than when they made their state."""
         durable = session.durable
-        if durable is not None and (durable.frozen or durable.arriving is not None):
-            return  # its next home looks when it has the state
+        if session.is_frozen or (durable is not None and durable.arriving is not None):
+            return  # its next connection point looks when it has the state
         if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
             return
         self._fold_under(session)
@@ -217,7 +220,7 @@ class Folds:
     def _fold_under(self, session: Session) -> None:
         """Note that the session's rules make their state under its present permission."""
         if session.durable is None:
-            session.receives = session.permission.receives
+            session.rules.receives = session.permission.receives
         else:
             session.durable.receives = session.permission.receives
             self._journal.changed(session.durable)
@@ -292,8 +295,10 @@ class Folds:
 
     def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
         """Fold a live reading, or keep it for later."""
-        before = folded.taken_before
-        if folded.fold is None or (before and arrival.sequence <= before.get((arrival.publisher, arrival.instance), 0)):
+        rules = folded.session.rules
+        if folded.fold is None or rules.are_stopped:
+            return []
+        if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
             return []
         self.store.changed(folded)
         if not (folded.awaits_valid or folded.awaits_state):

@@ -211,6 +211,7 @@ class ConnectionPoint:
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
         parts.filter_judge.tick()
         parts.folds.tick()
+        parts.fold_moves.tick()
         self._mqtt.tick(now_ms)
         self._totals.tick(now_ms - former_ms)
 

@@ -125,6 +125,8 @@ class NotificationIntake:
                     chunk = session.guard.admitted(chunk)
                 if session.durable is not None and len(chunk):
                     self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
+                elif session.folds:
+                    session.rules.note(chunk.runs, self._shared.watermarks, self._shared.now_ms)
                 if session.context_filters is not None and len(chunk):
                     chunk = session.context_filters.admitted(chunk)
                 if subscriptions.initials and len(chunk):

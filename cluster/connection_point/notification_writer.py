@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from cluster.connection_point.connections import Connections
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.fold_moves import FoldMoves
 from cluster.connection_point.initial_delivery import InitialDelivery
 from cluster.connection_point.notification_intake import NotificationIntake
 from cluster.connection_point.records import Session
@@ -34,7 +35,9 @@ class NotificationWriter:
         connections: Connections,
         notification_intake: NotificationIntake,
         initial_delivery: InitialDelivery,
+        fold_moves: FoldMoves,
     ) -> None:
+        self._fold_moves = fold_moves
         self._shared = shared
         self._connections = connections
         self._notification_intake = notification_intake
@@ -91,7 +94,8 @@ class NotificationWriter:
                 continue
             if session.holds:
                 self._notification_intake.release(session)
-            if session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving):
+            has_all = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
+            if has_all and self._fold_moves.hand_over(session):
                 bye = Bye("moved", "all that was underway has come")
                 self._connections.refuse(shared.connections[session.connection], bye)
 

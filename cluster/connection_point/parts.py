@@ -16,6 +16,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_judge import FilterJudge
 from cluster.connection_point.filter_work import FilterWork
+from cluster.connection_point.fold_moves import FoldMoves
 from cluster.connection_point.fold_resumption import FoldResumption
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.forwarder import Forwarder
@@ -115,6 +116,7 @@ class Parts:
         self.filter_judge = FilterJudge(shared)
         self.initial_delivery = InitialDelivery(shared, journal, validity, folds)
         self.notification_intake = NotificationIntake(shared, journal, folds)
+        self.fold_moves = FoldMoves(shared, resumption, changes, validity)
         self.notification_writer = NotificationWriter(
-            shared, connections, self.notification_intake, self.initial_delivery
+            shared, connections, self.notification_intake, self.initial_delivery, self.fold_moves
         )

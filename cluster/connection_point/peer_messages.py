@@ -33,6 +33,8 @@ from cluster.messages import (
     EpochEnded,
     Explain,
     Explained,
+    FoldsTaken,
+    HandFolds,
     HandSession,
     HomeFound,
     Install,
@@ -162,6 +164,10 @@ class PeerMessages:
         match content:
             case ClientSaid() | ClientTold() | AskBrokerFigures() | BrokerFigures():
                 self._forwarded(sender, content)
+            case HandFolds():
+                parts.fold_moves.receive(sender, content)
+            case FoldsTaken():
+                parts.fold_moves.taken(content)
             case AboutHandover():
                 parts.session_sender.received(sender, content)
             case BringSession() | HandSession() | KeepSession():

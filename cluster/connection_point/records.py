@@ -13,6 +13,7 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.guard import Guard
 from cluster.connection_point.publish_permissions import RefusedPublications
 from cluster.connection_point.queue.outbox import Outbox, Position
+from cluster.connection_point.session_rules import SessionRules
 from cluster.connection_point.valid.initial import Initial
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
@@ -242,7 +243,7 @@ class Session:
     greeting:    the arguments of a durable session's Welcome, until the connection is on disk and the matchers have
                  confirmed all its changes: then the subscriptions that Welcome names are in force.
     folds:       by number, the subscriptions that have a rule.
-    receives:    `folded_under` of a session that is not durable.
+    rules:       what these have in common, if the session is not durable.
     knows_folds: the client understands what rules tell.
     context:     the values of `$names`; changed in place, as folds and `durable` hold the same dict.
     context_filters: its filters with such names; None for a client that has never used a context.
@@ -266,7 +267,7 @@ class Session:
     stalled_ms: int | None = None
     told_ms: int | None = None
     folds: dict[int, FoldedSubscription] = field(default_factory=dict)
-    receives: str | None = None
+    rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     context: dict[str, Scalar] = field(default_factory=dict)
@@ -285,12 +286,12 @@ class Session:
     @property
     def folded_under(self) -> str | None:
         """What its user could receive while its rules made their state; None if it has had no rule."""
-        return self.receives if self.durable is None else self.durable.receives
+        return self.rules.receives if self.durable is None else self.durable.receives
 
     @property
     def is_frozen(self) -> bool:
         """Whether the state of its rules is on its way to another connection point, and must not change."""
-        return self.durable is not None and self.durable.frozen
+        return self.rules.are_stopped if self.durable is None else self.durable.frozen
 
     @property
     def has_room(self) -> bool:

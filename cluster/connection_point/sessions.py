@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.queue.outbox import Outbox
 from cluster.connection_point.records import ClientPublications, Session
+from cluster.connection_point.session_rules import ComingState
 from cluster.connection_point.shared import Shared
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK
@@ -46,6 +47,8 @@ class Sessions:
             self.outbox(window),
             publications=ClientPublications(key),
         )
+        if hello.moving and not hello.durable:
+            session.rules.coming = ComingState()
         session.outbox.drops.on_drop = self._shared.recent.watcher(key)
         return session
 
@@ -89,6 +92,7 @@ class Sessions:
                 session.client_id if is_renamed else "",
                 replaces=True,
                 context=session.context,
+                successor=None if session.rules.coming is None else session.key,
             ),
         )
         for held in _portions(listed, self._shared.limits.frame_bytes):

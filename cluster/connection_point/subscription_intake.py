@@ -114,6 +114,8 @@ class SubscriptionIntake:
             session.durable.hold(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
+            if rule is not None and session.folds[frame.number].awaits_state:
+                valid = False  # it is in the state that is about to come
         assert session.connection is not None, "nobody asks"
         now_us = self._shared.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)

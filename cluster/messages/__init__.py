@@ -68,7 +68,15 @@ from cluster.messages.events import (
     Tick,
 )
 from cluster.messages.forwarded import AboutClient, ClientSaid, ClientTold
-from cluster.messages.handover import AboutHandover, AboutSession, BringSession, HandSession, KeepSession
+from cluster.messages.handover import (
+    AboutHandover,
+    AboutSession,
+    BringSession,
+    FoldsTaken,
+    HandFolds,
+    HandSession,
+    KeepSession,
+)
 from cluster.messages.ids import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -310,6 +318,7 @@ __all__ = [
     "FindValid",
     "Flush",
     "Flushed",
+    "FoldsTaken",
     "FoundKeys",
     "FoundValid",
     "Gone",
@@ -317,6 +326,7 @@ __all__ = [
     "GroupMember",
     "GroupsEnd",
     "GroupsTaken",
+    "HandFolds",
     "HandSession",
     "HandshakeFailed",
     "Heartbeat",

@@ -1,7 +1,8 @@
 """A connection point that is to leave hands its durable sessions to others: the messages between the two.
 
 `connection_point/session_sender.py` has the steps. A session goes in numbered pieces. Each piece travels in a Relay, is
-answered with AboutHandover, and is sent again until it is.
+answered with AboutHandover, and is sent again until it is. Of other sessions only the state of their rules is handed
+over (`connection_point/fold_moves.py`).
 """
 
 from __future__ import annotations
@@ -73,4 +74,26 @@ class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     client_id: str
 
 
-AboutSession = BringSession | HandSession | AboutHandover | KeepSession
+class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
+    """A piece of the state of a client's rules, from its session `former` to its session `successor`; both are keys.
+
+    offset: where the piece begins. size: of the whole state, in bytes.
+    """
+
+    former: int
+    successor: int
+    client_id: str
+    instance: int
+    offset: int
+    size: int
+    piece: bytes
+
+
+class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
+    """The answer to HandFolds. size: how many bytes have come; None if no such session waits for them."""
+
+    former: int
+    size: int | None
+
+
+AboutSession = HandFolds | FoldsTaken | BringSession | HandSession | AboutHandover | KeepSession

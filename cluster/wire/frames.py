@@ -93,6 +93,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
                     tells it. A client id that begins with "/" gets the user's name before it.
     folds:          the client understands `Notify.facts`; only then may its subscriptions have a rule behind `then`.
     durable_folds:  the same for a durable session.
+    moving:         the client comes after Move, and still has its former session; see MoveOver.
     """
 
     version: int
@@ -107,6 +108,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     password: str = ""
     folds: bool = False
     durable_folds: bool = False
+    moving: bool = False
 
     def __repr__(self) -> str:
         """Leave the password out, as this may stand in a log."""
@@ -201,7 +203,22 @@ class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
     """The client's answer to Move: it has opened every subscription of this session at another connection point.
 
     Notifications on their way here are still delivered; then the connection ends with Bye `moved`.
+
+    successor: from the Welcome of the new session, which then gets the state of this one's rules.
     """
+
+    successor: int | None = None
+
+
+class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
+    """The former connection of a client that has moved here has ended. Only if Welcome has a `successor`.
+
+    Until then the rules of subscriptions that it has opened `again` tell nothing here.
+
+    is_whole: the client has read that connection up to its Bye, so these rules can go on; else they tell `restarted`.
+    """
+
+    is_whole: bool
 
 
 class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
@@ -297,6 +314,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     client_id:    the client id that counts, if it is not the one in Hello; else "".
     replaces:     whether the connection point knows replacing keys.
     context:      the values that the session has; None if the connection point does not know SetContext.
+    successor:    for a client that is `moving`, the name of this session in Moved.
     """
 
     version: int
@@ -318,6 +336,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     client_id: str = ""
     replaces: bool = False
     context: dict[str, bool | int | float | str] | None = None
+    successor: int | None = None
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
@@ -550,6 +569,7 @@ ClientFrame = (
     | Pong
     | Goodbye
     | Moved
+    | MoveOver
     | Settle
     | Unpublish
     | SetAside

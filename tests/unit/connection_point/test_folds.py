@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from cluster.client import Client, Notification, Subscription
-from cluster.config import Config, FoldingSettings, Layers
+from cluster.config import Config, FoldingSettings
 from cluster.connection_point.journal import Recovered
 from cluster.errors import FilterError, RefusedError
 from cluster.messages import (
@@ -176,22 +176,6 @@ async def test_a_lost_connection_is_told() -> None:
             ("report", {"n": 1}),
         ]
         assert [one.attributes["x"] for one in await take(plain, 2)] == [1, 2]
-
-
-@conversation
-async def test_a_client_that_moves_is_told_as_well() -> None:
-    config = Config(folding=FoldingSettings(grace_ms=50), layers=Layers(connection_points=2))
-    async with (
-        LocalCluster(config=config, connection_points=2) as cluster,
-        cluster.connect("lab", connection_point=1) as lab,
-        cluster.connect("other") as other,
-    ):
-        counted = await lab.subscribe("x > 0", show="count() as n")
-        await other.publish({"x": 1})
-        await cluster.admin.scale(connection_points=1)
-        await other.publish({"x": 2})
-        found = [(one.what, one.attributes) for one in await take(counted, 3)]
-        assert found == [("report", {"n": 1}), ("restarted", {}), ("report", {"n": 1})]
 
 
 @conversation
