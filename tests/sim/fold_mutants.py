@@ -7,10 +7,17 @@ What a fold does with the readings that it takes is compared with definitions on
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 from cluster.client.delivery import Delivery
+from cluster.connection_point.fold_resumption import FoldResumption
+from cluster.connection_point.folded_subscription import Backlog
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.notification_intake import NotificationIntake
+from cluster.connection_point.session_rules import SessionRules
+from cluster.folding.condition import ConditionRule
+from cluster.folding.fold import Fold
+from cluster.folding.periods import PeriodRule
 from cluster.folding.top import TopRule
 from cluster.wire.frames import Notify
 from tests.sim.mutants import Replace, mutant
@@ -67,3 +74,113 @@ def expired_candidates_stay(replace: Replace) -> None:
         return []
 
     replace(TopRule, "fire", fire)
+
+
+@mutant("a candidate goes when one newer reading outranks it", seeds=20, scenario="folds")
+def outranked_by_one_goes(replace: Replace) -> None:
+    replace(TopRule, "_remains", lambda *_: False)
+
+
+@mutant("a condition takes a reading before what was due by its time", seeds=20, scenario="folds")
+def reading_before_what_is_due(replace: Replace) -> None:
+    replace(ConditionRule, "by_clock", True)
+
+
+@mutant("an urgent reading overtakes what is held of its publisher", seeds=20, scenario="folds")
+def urgent_before_what_is_held(replace: Replace) -> None:
+    original = PeriodRule.take
+    replace(PeriodRule, "take", lambda *given: sorted(original(*given), key=lambda told: told.what != "urgent"))
+
+
+# Crashes -------------------------------------------------------------------------------------------------------------
+
+
+@mutant("the clock of the folds runs on during a recovery", seeds=40, scenario="folds_crash")
+def clock_runs_in_a_recovery(replace: Replace) -> None:
+    original = Folds.tick
+
+    def tick(self):
+        with patch.object(self._shared, "recovering", False):
+            original(self)
+
+    replace(Folds, "tick", tick)
+
+
+@mutant("the time in which the connection point was away counts as silence", seeds=40, scenario="folds_crash")
+def pause_counts_as_silence(replace: Replace) -> None:
+    replace(Fold, "pause", lambda *_: None)
+
+
+@mutant("timers are not made from the rows when these are read", seeds=40, scenario="folds_crash")
+def timers_not_made_from_rows(replace: Replace) -> None:
+    original = Fold.resume
+
+    def resume(self, *given):
+        original(self, *given)
+        self._timers, self._scheduled = [], {}
+
+    replace(Fold, "resume", resume)
+
+
+@mutant("the steps behind a large row are not taken again", seeds=40, scenario="folds_crash")
+def steps_not_repeated(replace: Replace) -> None:
+    replace(Fold, "_repeat", lambda *_: None)
+
+
+@mutant("how far publishers were taken is not written for what folds take", seeds=100, scenario="folds_crash")
+def folded_without_took(replace: Replace) -> None:
+    replace(NotificationIntake, "_note_taken", lambda *_: None)
+
+
+@mutant("a reading is Delivered before its rows are on disk", seeds=100, scenario="folds_crash")
+def delivered_before_the_rows(replace: Replace) -> None:
+    replace(NotificationIntake, "_hold_until_stored", lambda *_: None)
+
+
+# Moves ---------------------------------------------------------------------------------------------------------------
+
+
+@mutant("the new home folds while the former one still does", seeds=40, scenario="folds_moves")
+def both_homes_fold(replace: Replace) -> None:
+    original = Folds._fold
+
+    def fold(self, folded, arrival, attributes):
+        return (Folds._take if folded.awaits_state else original)(self, folded, arrival, attributes)
+
+    replace(Folds, "_fold", fold)
+
+
+def _moved_with(replace: Replace, **other: Any) -> None:
+    original = Fold.encoded
+
+    def encoded(self):
+        with patch.multiple(self, **other):
+            return original(self)
+
+    replace(Fold, "encoded", encoded)
+
+
+@mutant("a move forgets the rows", seeds=40, scenario="folds_moves")
+def move_forgets_the_rows(replace: Replace) -> None:
+    _moved_with(replace, rows={})
+
+
+@mutant("a move forgets how much was told", seeds=40, scenario="folds_moves")
+def move_forgets_the_numbers(replace: Replace) -> None:
+    _moved_with(replace, told=0)
+
+
+@mutant("the new home folds again what the former one took", seeds=40, scenario="folds_moves")
+def backlog_folded_again(replace: Replace) -> None:
+    original = FoldResumption.take_over
+    replace(FoldResumption, "take_over", lambda self, session, encoded, _: original(self, session, encoded, {}))
+
+
+@mutant("a client's new session folds again what its former one took", seeds=40, scenario="folds_moves")
+def rules_move_without_marks(replace: Replace) -> None:
+    replace(SessionRules, "marks", lambda _: {})
+
+
+@mutant("what matches while the state is underway is not kept", seeds=40, scenario="folds_moves")
+def backlog_not_kept(replace: Replace) -> None:
+    replace(Backlog, "add", lambda *_: None)

@@ -44,7 +44,7 @@ class Plan:
     deaths: how often a role's process dies, where there is trouble. midst: only during view changes.
     output: exit points write an output, and die in the middle of what they do; output_all: of all publications.
     immortal: a layer of which none dies. validity: how often publications are valid for a while, and wanted so.
-    listeners: how many clients have subscriptions with rules (`listeners.py`).
+    listeners: how many clients have subscriptions with rules (`listeners.py`); durable_listeners: of them.
     programs: how many clients are the SDK's, which move when they are asked to, half of them with durable sessions.
     keys: how often valid publications have a replacing key.
     users: how often what a client may receive changes; 0 for no users.
@@ -69,6 +69,7 @@ class Plan:
     keys: float = 0.0
     users: float = 0.0
     listeners: int = 0
+    durable_listeners: int = 0
 
 
 def draw_plan(rng: random.Random) -> Plan:
@@ -125,6 +126,15 @@ MOVES = {"programs": 4, "scaling": 1.0, "actions": 200, "act_weight": 0.3, "clie
 
 VALID_MOVES = {"validity": 1.0, "scaling": 1.0, "scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0}
 
+FOLDS = {"listeners": 2, "durable_listeners": 1}
+FOLDS_MOVES = FOLDS | {
+    "scaling": 1.0,
+    "scaled": ("connection_points",),
+    "actions": 200,
+    "act_weight": 0.1,
+    "clients": 2,
+}
+
 SCENARIOS: dict[str, dict[str, Any]] = {
     "mixed": {},
     "undying": {"deaths": 0.0, "validity": 0.0},
@@ -144,9 +154,11 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "keys_moves": VALID_MOVES | {"keys": 0.7},
     "moves": MOVES | {"scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0},
     "moves_crash": MOVES | {"deaths": 3.0, "trouble": 1.0},
-    "folds": {"listeners": 2, "crashes": 0.0, "deaths": 0.0},
-    "folds_moves": {"listeners": 2, "scaling": 1.0, "scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0},
-    "folds_crash": {"listeners": 2, "deaths": 4.0, "trouble": 1.0},
+    "folds": FOLDS | {"crashes": 0.0, "deaths": 0.0},
+    "folds_crash": FOLDS | {"deaths": 4.0, "trouble": 1.0, "act_weight": 0.1},
+    "folds_member_crash": FOLDS | {"scaling": 1.0, "deaths": 4.0, "midst": True, "trouble": 1.0, "validity": 0.5},
+    "folds_moves": FOLDS_MOVES | {"crashes": 0.0, "deaths": 0.0},
+    "folds_moves_crash": FOLDS_MOVES | {"deaths": 2.0, "trouble": 1.0, "validity": 0.5},
     "output": {"output": True, "deaths": 4.0, "trouble": 1.0},
     "output_all": {"output": True, "output_all": True, "deaths": 4.0, "trouble": 1.0},
     "output_still": {"output": True, "scaling": 0.0},

@@ -24,7 +24,7 @@ from unittest.mock import patch
 import msgpack
 import msgspec
 
-from cluster.config import OutputSettings
+from cluster.config import FoldingSettings, OutputSettings
 from cluster.connection_point import receive_permissions
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.queue.outbox import REASONS
@@ -121,7 +121,7 @@ class World:
                 self.plan.config, output=OutputSettings(path="output", all=self.plan.output_all)
             )
             self.plan = dataclasses.replace(self.plan, config=config)
-        if self.plan.programs:  # as a rule they have the time to move
+        if self.plan.programs or self.plan.listeners:  # as a rule they have the time to move
             moving_ms = random.Random(f"moves of {seed}").choice((300, 30_000, 30_000, 30_000))
             transitions = msgspec.structs.replace(self.plan.config.transitions, move_clients_ms=moving_ms)
             config = msgspec.structs.replace(self.plan.config, transitions=transitions)
@@ -142,6 +142,10 @@ class World:
         self.healing = False
         self._afterwards: list[Move] = []
         self._recovered = False  # something has died, or was held for dead, and a recovery has begun
+        if self.plan.listeners:
+            grace_ms = random.Random(f"grace of {seed}").choice((100, 100, 1000, 2000))  # 100: due amid the faults
+            config = msgspec.structs.replace(self.plan.config, folding=FoldingSettings(grace_ms=grace_ms))
+            self.plan = dataclasses.replace(self.plan, config=config)
         self.assembly = Assembly(self.plan.config, self._client_output, lambda: 1000 * self.now_ms)
         self.scaling = Scaling(self)
         self.permits = Permits(self) if self.plan.users else None
@@ -179,7 +183,7 @@ class World:
             ),
             patch.multiple(matcher, SWEEP_ENTRIES=1, TICK_ENTRIES=1),
             patch.object(Matcher, "_sweep", seldom),
-            self.listeners.noted(),
+            self.listeners.logs.noted(),
             # Few enough that answers come in several pieces, and pieces in several turns.
             patch.multiple(validity, PIECE=3, PIECE_LOOKS=10, LOOKS=4),
             # So that a change of the users takes several steps, and guards end while something still comes.
@@ -356,6 +360,8 @@ class World:
 
     def role_stopped(self, peer: Peer) -> None:
         """Remove a role that has ended, with its ends of lanes and wires."""
+        if peer.layer == CONNECTION_POINT:
+            self.listeners.logs.died_us[peer.slot] = 1000 * self.now_ms
         self._stopped = {lane for lane in self._stopped if peer not in lane}
         for wire in self.wires.values():
             if wire.peer == peer:
@@ -877,6 +883,8 @@ class World:
                 machine.parts.publication_intake.credit.publishers == 0,
                 f"{machine.parts.publication_intake.credit.publishers} publishers are left at {peer}",
             )
+            saved = self.assembly.session_disks[peer].read().sessions
+            require(not any(one.folds for one in saved), f"rows are left on the disk of {peer}")
             machine.parts.validity.store.check()
             followed = machine.parts.validity.store.followed
             require(not followed, f"{peer} remembers what was followed by later ones: {followed}")

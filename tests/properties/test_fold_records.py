@@ -1,0 +1,90 @@
+"""A fold that is written to a real file and read again at any moment goes on like one that never was."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+
+import pytest
+
+from actors.session_store import DeadLetters, SessionStore
+from bench.folds import RULES
+from cluster.connection_point.journal import SaveFold, SaveSession, SaveSubscription
+from cluster.folding import records
+from cluster.folding.fold import Fold
+from cluster.folding.query_parser import parse_query
+from cluster.folding.records import FoldRecorder
+from tests.unit.folding.replay import GRACE, SECOND, arrival_of, changes
+
+MORE = (
+    "when mean(no2, 5s) > 50 lasting 1s ended_for 1s silent 2s per station",
+    "when how_many(station, no2 > 50) >= 2 per all",
+    "show sum(no2) within 4s every 2s ordered at time late 1s",
+)
+
+
+@pytest.mark.parametrize("rule", [*RULES.values(), *MORE])
+def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(records, "SMALL_ROW_BYTES", 60)
+    rng, query = random.Random(rule), parse_query(rule)
+    whole, saved = Fold(query, 0), Fold(query, 0)
+    recorder = FoldRecorder(saved)
+    writes = [SaveSession(1, b""), SaveSubscription(1, 0, rule, "block", b"")]
+    time = 0.0
+    with closing(SessionStore(tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000))) as store:
+        for number in range(500):
+            time += rng.choice((0, 0.01, 0.1, 0.5))
+            now_us = round(time * SECOND)
+            attributes = {"station": rng.choice("abc"), "no2": rng.uniform(0, 100), "lat": 40, "lon": -3, "time": time}
+            arrival = arrival_of(number, time, attributes)
+            assert saved.advance(now_us - GRACE) == whole.advance(now_us - GRACE)
+            assert saved.take(arrival, attributes, now_us) == whole.take(arrival, attributes, now_us)
+            if rng.random() < 0.5:
+                continue
+            writes.append(SaveFold(1, 0, *recorder.take()))
+            if rng.random() < 0.1:
+                store.write(writes)
+                writes = []
+                saved = Fold(query, now_us)
+                recorder = FoldRecorder(saved)
+                recorder.read(store.read().sessions[0].folds[0])
+                assert (saved.rows, saved.waiting(), saved.size) == (whole.rows, whole.waiting(), whole.size)
+                for fold in (saved, whole):
+                    fold.pause(now_us, now_us + SECOND)
+
+
+@pytest.mark.parametrize("rule", ["every 1h", "when mean(x, 1h) > 5 per all", "when x > 5 per all ordered"])
+def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
+    fold = Fold(parse_query(rule), 0)
+    recorder, written = FoldRecorder(fold), 0
+    for number in range(5000):
+        fold.take(arrival_of(number, number / 10, {"x": 1.5}), {"x": 1.5}, 1000 * SECOND)
+        written += sum(len(record) for _, _, record in recorder.take()[1])
+    assert len(fold.encoded()) > 50_000
+    assert written / 5000 < 200
+
+
+@pytest.mark.parametrize(
+    ("rule", "resent", "told"),
+    [
+        ("silent 300 per all", [], ["silent 900"]),
+        ("silent 300 per all", [130], ["silent 1020"]),
+        ("when x > 0 lasting 300 silent 400 per all", [], ["entered 900", "silent 1000"]),
+        ("when count(x, 300) > 0 per all", [], ["entered 0", "left 300"]),
+    ],
+)
+def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
+    """One reading at 0; the connection point is away from 120 to 720, and then gets what was published meanwhile."""
+    fold = Fold(parse_query(rule), 0)
+    found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
+    fold.pause(120 * SECOND, 720 * SECOND)
+    for time in resent:
+        found += fold.take(arrival_of(1, time, {"x": 1}), {"x": 1}, 720 * SECOND)
+    assert changes(found + fold.advance(2000 * SECOND)) == told
+
+
+def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
+    fold, day_us = Fold(parse_query("silent 10d per all"), 0), 86_400 * SECOND
+    fold.take(arrival_of(0, 0, {}), {}, 0)
+    assert [one.what for day in range(20) for one in fold.advance(day * day_us)] == ["silent"]
+    assert not fold.rows
