@@ -126,6 +126,7 @@ class Fold:
         self.clock_us = 0 if query.at is not None else since_us
         self._budget = budget or FoldBudget(self.limits.keys, NEVER)
         self._weigh_itself()
+        self._context = context
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
         self.last_key: Key | None = None
@@ -400,7 +401,7 @@ class Fold:
 
     def _repeat(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
         """Have rows take their steps again, under the limit of that time. What they tell was told then."""
-        rule = _rule_of(self.query, FoldLimits(parts=found.parts))
+        rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
         rule.set_pause(found.pause)
         try:
             for key, taken in steps.items():
