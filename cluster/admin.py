@@ -115,6 +115,14 @@ class Admin:
         """
         return await self._request("clients", {"prefix": prefix, "order": order, "top": top})
 
+    async def usage(self) -> Document:
+        """Return what each user with a session uses, and which limits of its role hold it.
+
+        Returns: `users`, by name the fields of `cluster.users.usage.Usage`; `missing`, connection points that could not
+        be asked. Rates are measured since an earlier call, 1 to 30 s ago, and are 0 without one.
+        """
+        return await self._request("usage", {})
+
     async def abort(self) -> Document:
         """Abort the operation that runs, and return it. A view change that is decided is completed first."""
         number: int = (await self._request("abort", {}))["operation"]

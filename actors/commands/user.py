@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import difflib
 import gc
-import json
 import secrets
 import sys
 import time
@@ -16,11 +15,11 @@ from msgspec.structs import replace
 from actors.commands.choosing import chosen_config, running_in
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure
-from actors.commands.operations import table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.commands.user_change import Edit, change, open_connections, read_text, users_of
 from actors.commands.user_check import verdicts
+from actors.commands.user_list import show_users
 from actors.run_files import running
 from cluster.config import Config
 from cluster.users.document import NAME, User, UsersDocument, users_from
@@ -119,16 +118,12 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
 @cluster_option
 @json_option
 def list_users(config_path: str | None, as_json: bool) -> None:
-    """Show the users, their roles, and how they log in."""
-    path = _config(config_path).users_file
-    document = users_of(path)
-    if as_json:
-        rows = [{"name": name, "role": one.role, "disabled": one.disabled} for name, one in document.users.items()]
-        click.echo(json.dumps(rows, indent=2))
-        return
-    click.echo(f"{path}:", err=True)
-    shown = [(name, one.role, _logs_in_by(one)) for name, one in document.users.items()]
-    click.echo(table([("NAME", "ROLE", "LOGS IN BY"), *shown]))
+    """Show the users, their roles, and how they log in.
+
+    Where the cluster runs, also each user's connections, subscriptions and rates, measured for a second, and the limits
+    of its role that hold it back.
+    """
+    show_users(_config(config_path), as_json=as_json)
 
 
 @user.command(short_help="Give a user another secret.")
@@ -310,14 +305,3 @@ def _new_secret(asks: bool) -> tuple[StoredSecret, str | None]:
     if len(password) < PASSWORD_CHARACTERS:
         raise CommandFailure(f"a password has {PASSWORD_CHARACTERS} characters at least")
     return stored_password(password, secrets.token_bytes(SALT_BYTES)), None
-
-
-def _logs_in_by(one: User) -> str:
-    """Return how a user logs in: `a secret, a password until 2026-12-24T21:30:00Z`."""
-    ways = []
-    for text in one.secrets:
-        kind, _, until = text.partition(" until ")
-        ways.append(("a password" if kind.startswith("scrypt") else "a secret") + (f" until {until}" if until else ""))
-    if one.certificate:
-        ways.append(f"the certificate of {one.certificate}")
-    return ("disabled: " if one.disabled else "") + (", ".join(ways) or "a token")

@@ -62,4 +62,5 @@
     filter_judge           whether a subscription can match what is published
     why                    what is known of one notification, for an operator who asks
     client_list            which clients there are and how they keep up, for an operator who asks
+    user_usage             the rates of each user and the limits that hold it, for an operator who asks
 """

@@ -30,14 +30,14 @@ def clients_listed(question: ListClients, shared: Shared) -> Explained:
     prefix = question.prefix
     fitting = [one for one in shared.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
     for session in fitting:
-        _measure(session, shared.now_ms)
+        measure_rates(session, shared.now_ms)
     amount = _AMOUNTS[question.order]
     first = heapq.nsmallest(question.top, fitting, key=lambda session: (-amount(session), session.client_id))
     rows = [_row(session, shared, with_filters=session.client_id == prefix) for session in first]
     return Explained(question.question, msgspec.json.encode({"total": len(fitting), "clients": rows}))
 
 
-def _measure(session: Session, now_ms: int) -> None:
+def measure_rates(session: Session, now_ms: int) -> None:
     """Update the session's rates, unless they were measured a moment ago."""
     traffic = session.traffic
     sent = _sent(session)

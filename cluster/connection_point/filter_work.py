@@ -70,6 +70,10 @@ class FilterWork:
             self._waiting.discard(connection.number)
         return waits
 
+    def holds(self, connection: int | None) -> bool:
+        """Tell whether the next subscription of this connection waits for a budget."""
+        return connection in self._waiting
+
     def spend(self, connection: Connection, cost_us: int) -> None:
         """Count what a subscription has cost, be it refused."""
         bucket = self._bucket(connection)

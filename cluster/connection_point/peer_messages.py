@@ -8,6 +8,7 @@ from cluster.connection_point.client_list import clients_listed
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection
 from cluster.connection_point.turns import Turns
+from cluster.connection_point.user_usage import usage_listed
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.connection_point.why import explained
 from cluster.messages import (
@@ -40,6 +41,7 @@ from cluster.messages import (
     Install,
     KeepSession,
     ListClients,
+    ListUsage,
     Message,
     MoveClients,
     Peer,
@@ -146,6 +148,8 @@ class PeerMessages:
                 shared.out.append(Send(peer, self._explained(message)))
             case ListClients():
                 shared.out.append(Send(peer, clients_listed(message, shared)))
+            case ListUsage():
+                shared.out.append(Send(peer, usage_listed(message, shared, parts.filter_work)))
             case Drain():
                 parts.login.stops = True  # or clients that are sent away would be back before the port is closed
                 for connection in list(shared.connections.values()):

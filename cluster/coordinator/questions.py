@@ -1,7 +1,7 @@
-"""Operators' questions that connection points answer: `why` and `clients`.
+"""Operators' questions that connection points answer: `why`, `clients` and `usage`.
 
 The coordinator knows where clients are logged in, and nothing else about them. It passes `why` to the connection points
-of the subscriber and of the publisher, `clients` to all of them, and joins their answers. If one of them is lost, or
+of the subscriber and of the publisher, the others to all of them, and joins their answers. If one of them is lost, or
 does not answer within ANSWER_MS, the operator gets an error that names it.
 """
 
@@ -23,11 +23,13 @@ from cluster.messages import (
     Explained,
     Instruction,
     ListClients,
+    ListUsage,
     Peer,
     Send,
     slot_of,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.users.usage import Usage
 
 ANSWER_MS = 2_000
 """The time in which a connection point must answer; the operator's own command waits longer."""
@@ -122,14 +124,28 @@ class Questions:
         points: for each connection point why it cannot be asked, None if it can. Raises: as `ask`.
         """
         request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
+        question = ListClients(self._asked + 1, request.prefix, request.order, request.top)
+        return self._ask_all(operator, question, partial(_joined_clients, request), points, now_ms)
+
+    def ask_for_usage(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
+        """Return the messages that ask all connection points what each user uses; otherwise as `ask_for_clients`."""
+        return self._ask_all(operator, ListUsage(self._asked + 1), _joined_usage, points, now_ms)
+
+    def _ask_all(
+        self,
+        operator: Peer,
+        question: ListClients | ListUsage,
+        joined: Callable[[list[str], list[Document]], Document],
+        points: Mapping[Peer, str | None],
+        now_ms: int,
+    ) -> list[Instruction]:
         self._check_room()
         asked = {peer for peer, trouble in points.items() if trouble is None}
-        join = partial(_joined_clients, request, [str(peer) for peer in sorted(points.keys() - asked)])
+        join = partial(joined, [str(peer) for peer in sorted(points.keys() - asked)])
         if not asked:
             return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
-        self._asked += 1
+        self._asked = question.question
         self._open[self._asked] = Question(operator, asked, now_ms + ANSWER_MS, join)
-        question = ListClients(self._asked, request.prefix, request.order, request.top)
         return [Send(peer, question) for peer in sorted(asked)]
 
     def _check_room(self) -> None:
@@ -167,6 +183,14 @@ class Questions:
 
 def _joined_facts(answers: list[Document]) -> Document:
     return {name: facts for answer in answers for name, facts in answer.items()}
+
+
+def _joined_usage(missing: list[str], answers: list[Document]) -> Document:
+    users: dict[str, Usage] = {}
+    for answer in answers:
+        for name, usage in msgspec.convert(answer, dict[str, Usage]).items():
+            users.setdefault(name, Usage()).add(usage)
+    return {"users": msgspec.to_builtins(users, order="deterministic"), "missing": missing}
 
 
 def _joined_clients(request: ClientsRequest, missing: list[str], answers: list[Document]) -> Document:

@@ -71,11 +71,13 @@ class OperatorRequests:
         return Answer(msgspec.json.encode(document), "")
 
     def pass_on(self, operator: Peer, request: OperatorRequest) -> None:
-        """Pass `why` or `clients` on to connection points; the operator gets the answer when they have replied."""
+        """Pass a question on to connection points; the operator gets the answer when they have replied."""
         shared, arguments = self._shared, request.arguments
+        points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
         try:
-            if request.command == "clients":
-                points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
+            if request.command == "usage":
+                asked = self._questions.ask_for_usage(operator, points, shared.now_ms)
+            elif request.command == "clients":
                 asked = self._questions.ask_for_clients(operator, arguments, points, shared.now_ms)
             else:
                 asked = self._questions.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)

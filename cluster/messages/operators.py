@@ -59,6 +59,12 @@ class ListClients(Message, frozen=True, array_like=True, tag=120, gc=False):
     top: int
 
 
+class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
+    """C -> CP: what does each user use of you? question: the coordinator's number of it, echoed."""
+
+    question: int
+
+
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
     """CP -> C: a JSON document, see `why.py` and `client_list.py`."""
 
@@ -66,4 +72,4 @@ class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
     document: bytes
 
 
-OperatorMessage = StatusRequest | Status | OperatorRequest | Answer | Explain | ListClients | Explained
+OperatorMessage = StatusRequest | Status | OperatorRequest | Answer | Explain | ListClients | ListUsage | Explained

@@ -7,6 +7,7 @@ directory    the question to an existing directory, and its answer
 template     the filters of roles, with `{user}` for the user's name
 permission   what one user may publish and receive
 budgets      how often something may happen
+usage        what a user uses at the moment
 gate         who may log in, with which client id
 editing      changes the file's text, a user at a time
 """

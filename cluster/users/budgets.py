@@ -45,6 +45,10 @@ class Bucket:
         self.refill(now_ms)
         self.left -= tokens
 
+    def is_low(self, now_ms: int) -> bool:
+        """Tell whether less than a quarter is left, as it is while tokens are taken as fast as they come."""
+        return self.refill(now_ms) < self._size / 4
+
     @property
     def is_full(self) -> bool:
         """Whether nothing was taken that has not come again, as of the last call."""
@@ -95,6 +99,14 @@ class PublishingBudget:
             None if publications is None else -(-publications // each),
             None if size is None else -(-size // each),
         )
+
+    def used_up(self, now_ms: int) -> list[str]:
+        """Return the names of the limits that slow the user's publishers down at the moment."""
+        buckets = {
+            "publications_per_s" if self._counts else "refused_publications": self._publications,
+            "bytes_per_s": self._bytes,
+        }
+        return [name for name, bucket in buckets.items() if bucket is not None and bucket.is_low(now_ms)]
 
     def is_unused(self, now_ms: int) -> bool:
         """Tell whether nobody is there and nothing is used up, so that a new one would be the same."""

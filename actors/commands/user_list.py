@@ -1,0 +1,74 @@
+"""`kittiwake user list`: the users of the file, and what each uses of the cluster if that runs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import click
+import msgspec
+
+from actors.commands.operations import table
+from actors.commands.running import run
+from actors.commands.user_change import admin_for, users_of
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.users.document import User
+from cluster.users.usage import Usage
+
+MEASURE_S = 1.1
+"""Between two questions; connection points measure rates over a second at least."""
+USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
+
+
+def show_users(config: Config, *, as_json: bool) -> None:
+    """Print a row for each user of the file, and for each user of a token or directory that has a session."""
+    users = users_of(config.users_file).users
+    usage = run(lambda _: _measured(config))
+    rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
+    documents = []
+    for name in dict.fromkeys([*users, *(usage or ())]):
+        one = users.get(name)
+        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", "a token or the directory"))
+        documents.append({"name": name, "role": one.role if one else None, "disabled": bool(one and one.disabled)})
+        if usage is not None:
+            used = usage.get(name, Usage())
+            rows[-1] += _cells(used)
+            documents[-1] |= msgspec.to_builtins(used, order="deterministic")
+    if not as_json:
+        click.echo(f"{config.users_file}:", err=True)
+    click.echo(json.dumps(documents, indent=2) if as_json else table(rows))
+
+
+async def _measured(config: Config) -> dict[str, Usage] | None:
+    """Return what the users with a session use; None if the cluster does not run or answer."""
+    admin = admin_for(config)
+    if admin is None:
+        return None
+    try:
+        found = await admin.usage()
+        if found["users"]:
+            await asyncio.sleep(MEASURE_S)
+            found = await admin.usage()
+    except KittiwakeError as error:
+        click.echo(f"the users' rates are not known: {error}", err=True)
+        return None
+    if found["missing"]:
+        click.echo(f"without the clients of {', '.join(found['missing'])}, which cannot be asked", err=True)
+    return msgspec.convert(found["users"], dict[str, Usage])
+
+
+def _cells(usage: Usage) -> tuple[str, ...]:
+    numbers = (usage.connections, usage.subscriptions, usage.publications_per_s, usage.notifications_per_s)
+    return (*(f"{number:,.0f}" for number in numbers), ", ".join(sorted(usage.held_by)))
+
+
+def _logs_in_by(one: User) -> str:
+    """Return how a user logs in: `a secret, a password until 2026-12-24T21:30:00Z`."""
+    ways = []
+    for text in one.secrets:
+        kind, _, until = text.partition(" until ")
+        ways.append(("a password" if kind.startswith("scrypt") else "a secret") + (f" until {until}" if until else ""))
+    if one.certificate:
+        ways.append(f"the certificate of {one.certificate}")
+    return ("disabled: " if one.disabled else "") + (", ".join(ways) or "a token")
