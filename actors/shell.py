@@ -21,6 +21,7 @@ from typing import Protocol
 
 from actors.certificate_files import CertificateFiles
 from actors.clients import Clients
+from actors.filter_worker import FilterWorker
 from actors.lanes import TURN_NS, Lanes
 from actors.node import busy_cores, resident_bytes
 from actors.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
@@ -41,6 +42,7 @@ from cluster.messages import (
     Kill,
     Log,
     NameOutputClients,
+    ParseFilter,
     PauseClient,
     Persist,
     ReadOutput,
@@ -112,6 +114,7 @@ class Shell:
         """Closed with the shell, after everything else."""
         self.output: OutputSink | None = None
         self.login_checker: LoginChecker | None = None
+        self._filter_worker = FilterWorker(self.tell)
         self._loop = asyncio.get_running_loop()
         self.lanes = Lanes(own, secret, dispatch=self.dispatch, runs=lambda: not self._stopped, turn_ns=turn_ns)
         self.clients = Clients(self.dispatch, client_address, certificate_files)
@@ -177,6 +180,7 @@ class Shell:
             self.output.close()
         if self.login_checker is not None:
             self.login_checker.close()
+        self._filter_worker.close()
         for companion in self.companions:
             companion.close()
         await asyncio.sleep(0)
@@ -275,6 +279,8 @@ class Shell:
             case Authenticate(connection, check):
                 assert self.login_checker is not None, "only connection points log clients in"
                 self.login_checker.check(connection, check)
+            case ParseFilter(user, task):
+                self._filter_worker.parse(user, task)
             case Log(text):
                 log.warning("%s: %s", self._own.peer, text)
             case Store():

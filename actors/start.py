@@ -170,6 +170,7 @@ async def start_role(
     measures.busiest = getattr(machine, "busiest", None)
     if isinstance(machine, ConnectionPoint):
         measures.answered = machine.answered
+        machine.parts.filter_parsing.has_worker = True
     serves_clients = peer.layer == CONNECTION_POINT
     tls = config.client_port.tls
     shell = Shell(

@@ -37,7 +37,10 @@ class ClientRequests:
                 return True
             if self._shared.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
-            return isinstance(frame, frames.Subscribe) and parts.filter_work.must_wait(connection, frame.filter)
+            if session is None or isinstance(frame, frames.Unsubscribe):
+                return False
+            text = frame.filter
+            return parts.filter_work.must_wait(connection, text) or parts.filter_parsing.must_wait(session, text)
         if isinstance(frame, frames.SetContext) and connection.session is not None:
             return self._shared.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.SetAside):

@@ -1,8 +1,8 @@
 """How much work the filters of new subscriptions may be, so that nobody's notifications wait for them.
 
-A filter of the usual kind takes some 50 microseconds, the costliest ones that are allowed 10 to 70 milliseconds, during
-which the connection point does nothing else. The turns of a round (`turns.py`) cannot share out a single filter, so
-there are budgets besides, in microseconds of work by the second:
+A filter of the usual kind takes some 50 microseconds, the costliest ones that are allowed 10 to 70 milliseconds. A
+worker process parses those (`filter_parsing.py`), but it needs a core too, and the matchers have to file the result. So
+there are budgets, in microseconds of work by the second:
 
     for each user                 `filter_ms_per_s` of its role
     for all clients without one   COSTLY_US_PER_S, for what a filter takes beyond a millisecond

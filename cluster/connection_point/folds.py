@@ -37,13 +37,11 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Told
-from cluster.folding.subscription import read_subscription
-from cluster.language import FilterLimits
 from cluster.messages import ValidPublication
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
-from cluster.wire.frames import Done, Facts, Refused, Subscribe, TellAgain
+from cluster.wire.frames import Done, Facts, Refused, TellAgain
 
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
@@ -89,17 +87,13 @@ class Folds:
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
-    def read(self, session: Session, frame: Subscribe, limits: FilterLimits) -> tuple[str, Query | None]:
-        """Return the filter alone, as it was written, and the rule behind it. Raises FilterError."""
-        filter, rule = read_subscription(frame.filter, limits)
-        if rule is None:
-            return filter, None
+    def check(self, session: Session, number: int) -> None:
+        """Raise FilterError if this subscription cannot have a rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for what stands behind 'then'")
         budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
-        if frame.number not in session.folds and not budget.has_room:
+        if number not in session.folds and not budget.has_room:
             raise FilterError("what rules remember takes all the room there is for it", limit=self._client_bytes)
-        return filter, rule
 
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool

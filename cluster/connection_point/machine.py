@@ -39,6 +39,7 @@ from cluster.messages import (
     ClientReads,
     Drained,
     Event,
+    FilterParsed,
     Flush,
     HandshakeFailed,
     Instruction,
@@ -104,6 +105,8 @@ class ConnectionPoint:
                 parts.connections.handshake_failed(address, reason)
             case Authenticated():
                 self._peer_messages.go_on_reading(parts.login.authenticated(event))
+            case FilterParsed():
+                parts.filter_parsing.parsed(event)
             case ClientClosed(number):
                 if number in self._mqtt.clients:
                     self._mqtt.left(number)
@@ -220,6 +223,7 @@ class ConnectionPoint:
         parts, shared = self.parts, self._shared
         self._publish_will(connection)
         self._turns.forget(connection.number)
+        parts.filter_parsing.forget(connection.number)
         parts.login.left(connection)
         session, connection.session = connection.session, None
         if session is None:

@@ -15,6 +15,7 @@ from cluster.connection_point.detached_publishers import DetachedPublishers
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_judge import FilterJudge
+from cluster.connection_point.filter_parsing import FilterParsing
 from cluster.connection_point.filter_work import FilterWork
 from cluster.connection_point.fold_moves import FoldMoves
 from cluster.connection_point.fold_resumption import FoldResumption
@@ -98,6 +99,7 @@ class Parts:
 
         # What clients subscribe to, and what they are sent.
         self.filter_work = FilterWork(shared)
+        parsing = self.filter_parsing = FilterParsing(shared, receive_permissions.limits)
         self.barrier = MatcherBarrier(shared, changes, sessions)
         contexts = self.contexts = ContextSwitching(
             shared,
@@ -111,7 +113,16 @@ class Parts:
             folds,
         )
         self.subscription_intake = SubscriptionIntake(
-            shared, changes, journal, durable_sessions, receive_permissions, departure, validity, folds, contexts
+            shared,
+            changes,
+            journal,
+            durable_sessions,
+            receive_permissions,
+            departure,
+            validity,
+            folds,
+            contexts,
+            parsing,
         )
         self.filter_judge = FilterJudge(shared)
         self.initial_delivery = InitialDelivery(shared, journal, validity, folds)

@@ -24,12 +24,13 @@ from cluster.config import Config
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.context.filters import Filing
 from cluster.connection_point.durable_sessions import DurableSessions
+from cluster.connection_point.filter_task import permitted_form, read_filter
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.guard import CLOCKS_US, Guard
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
-from cluster.language import Filter, FilterLimits, encode_normal, parse
+from cluster.language import FilterLimits, encode_normal
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
@@ -65,15 +66,6 @@ class ReceivePermissions:
         self._underway: dict[int, tuple[Session, Guard | None]] = {}
         self._is_told = True
 
-    def normal_form(self, spelling: str, permission: Permission) -> bytes:
-        """Return what the matchers get for a filter of a user with this permission. Raises FilterError."""
-        return self._joined(read_filter(spelling, self.limits), permission)
-
-    def _joined(self, filter: Filter, permission: Permission) -> bytes:
-        if permission is EVERYTHING_ALLOWED:
-            return encode_normal(filter.normal_form)
-        return encode_normal(permission.joined(filter.tree, self.limits))
-
     def own_form(self, session: Session, number: int) -> bytes:
         """Return the normal form of a subscription's filter without the permission, as far as the present limits let it
         be worked out."""
@@ -85,7 +77,7 @@ class ReceivePermissions:
         if session.permission.unrestricted_receive:
             return form
         try:
-            return self.normal_form(session.spelling(number), EVERYTHING_ALLOWED)
+            return encode_normal(read_filter(session.spelling(number), self.limits).normal_form)
         except FilterError:
             return form
 
@@ -188,7 +180,7 @@ class ReceivePermissions:
         try:
             found = read_filter(spelling, self.limits)
             form = encode_normal(found.normal_form)
-            return self._joined(found, session.permission)
+            return permitted_form(found, session.permission, self.limits)
         except FilterError as error:
             if form is not former and error.limit is None:
                 return encode_normal(NOTHING)
@@ -228,17 +220,3 @@ class ReceivePermissions:
         if not self._is_told and not self._waiting and not self._underway:
             self._is_told = True
             self._shared.out.append(Send(COORDINATOR_PEER, UsersInForce(self._shared.gate.version)))
-
-
-def read_filter(spelling: str, limits: FilterLimits) -> Filter:
-    """Return the filter, in text form or, behind a brace, in JSON form. Raises FilterError."""
-    if not spelling.startswith("{"):
-        return parse(spelling, limits)
-    size = len(spelling.encode())
-    if size > limits.text_bytes:
-        raise FilterError(f"a filter of {size} bytes, the limit is {limits.text_bytes}", limit=limits.text_bytes)
-    try:
-        document = msgspec.json.decode(spelling)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise FilterError(f"not JSON: {error}") from error
-    return Filter.from_json(document, limits)

@@ -9,6 +9,7 @@ from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.context.switching import ContextSwitching
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable_sessions import DurableSessions
+from cluster.connection_point.filter_parsing import FilterParsing
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.receive_permissions import ReceivePermissions
@@ -48,8 +49,10 @@ class SubscriptionIntake:
         validity: Validity,
         folds: Folds,
         contexts: ContextSwitching,
+        filter_parsing: FilterParsing,
     ) -> None:
         self._shared = shared
+        self._filter_parsing = filter_parsing
         self._folds = folds
         self._contexts = contexts
         self._changes = changes
@@ -84,16 +87,19 @@ class SubscriptionIntake:
                 reason = f"subscription {frame.number} is open, a new one alone has initial {INITIAL_VALID}"
             self._shared.write(session, frames.Refused(frame.request, "initial", reason, None, None))
             return cost
-        merges = Work.merges
+        parsed = self._filter_parsing.take(session, frame.filter)
+        filter, rule, normal_form = parsed.filter, parsed.rule, parsed.normal_form
+        merges = Work.merges - parsed.merges  # the cost counts in whichever process it arose
         try:
             limits = self._receive_permissions.limits
             queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
             policy = policy_of(queue_policy, limits)
-            filter, rule = self._folds.read(session, frame, limits)
+            if parsed.error is not None:
+                raise parsed.error
+            if rule is not None:
+                self._folds.check(session, frame.number)
             with_names = self._contexts.read(session, frame.number, filter)
-            if with_names is None:
-                normal_form = self._receive_permissions.normal_form(filter, session.permission)
-            else:
+            if with_names is not None:
                 normal_form = with_names.filed_form(session.permission, limits)
         except PolicyError as error:
             self._shared.write(

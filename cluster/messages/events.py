@@ -47,6 +47,13 @@ class HandshakeFailed(NamedTuple):
     reason: str
 
 
+class FilterParsed(NamedTuple):
+    """The answer to ParseFilter. result: what the task has returned; None if it could not be run."""
+
+    user: str
+    result: Any
+
+
 class Authenticated(NamedTuple):
     """The answer to Authenticate. result: as `cluster/users/gate.py` describes it for this kind of check."""
 
@@ -198,6 +205,7 @@ Event = (
     | ClientConnected
     | HandshakeFailed
     | Authenticated
+    | FilterParsed
     | ClientBytes
     | ClientClosed
     | ClientReads

@@ -55,6 +55,13 @@ class ResumeClient(NamedTuple):
     connection: int
 
 
+class ParseFilter(NamedTuple):
+    """Run a user's `FilterTask` outside the event loop, and answer with FilterParsed."""
+
+    user: str
+    task: Any
+
+
 class Authenticate(NamedTuple):
     """Check what a client has shown to log in, away from the machine as it takes long or asks another service; answer
     Authenticated. check: one of the kinds in `cluster/users/gate.py`."""
@@ -192,6 +199,7 @@ Instruction = (
     | PauseClient
     | ResumeClient
     | Authenticate
+    | ParseFilter
     | Log
     | ServeClients
     | RestAccepting

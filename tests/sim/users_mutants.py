@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.filter_task import FilterTask
 from cluster.connection_point.guard import Guard
 from cluster.connection_point.queue.outbox import Chunk, Outbox
 from cluster.connection_point.receive_permissions import ReceivePermissions
 from cluster.connection_point.records import Session
-from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+from cluster.users.permission import EVERYTHING_ALLOWED
 from tests.sim.mutants import Replace, mutant
 
 
@@ -93,9 +94,5 @@ def permission_kept(replace: Replace) -> None:
 
 @mutant("a subscription goes to the matchers without its permission", seeds=5, scenario="users")
 def permission_not_joined(replace: Replace) -> None:
-    original = ReceivePermissions.normal_form
-
-    def normal_form(self: ReceivePermissions, spelling: str, _: Permission) -> bytes:
-        return original(self, spelling, EVERYTHING_ALLOWED)
-
-    replace(ReceivePermissions, "normal_form", normal_form)
+    original = FilterTask.run
+    replace(FilterTask, "run", lambda task: original(task._replace(permission=EVERYTHING_ALLOWED)))

@@ -28,10 +28,10 @@ from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.context.barrier import MatcherBarrier
 from cluster.connection_point.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
+from cluster.connection_point.filter_task import read_filter
 from cluster.connection_point.filter_work import FilterWork
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.receive_permissions import read_filter
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.connection_point.valid.initial import Initial
