@@ -12,10 +12,12 @@ from typing import Any
 import pytest
 
 from actors.launch import Broker, launch, read_status
+from bench.process import free_ports
 from cluster import connect
-from cluster.config import ClientPort, Config, Layers, Timing
+from cluster.config import ClientPort, Config, Layers, MqttSettings, Timing
 from cluster.errors import KittiwakeError
 from tests.live.lasting import Lasting, lasting
+from tests.live.mixed_traffic import mixed_traffic
 from tests.live.processes import PATIENCE_S, lives, wait_for
 from tests.live.traffic import traffic
 
@@ -70,6 +72,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
         name="recovery",
         data_directory=str(tmp_path_factory.mktemp("recovery")),
         client_port=ClientPort(port=0),
+        mqtt=MqttSettings(port=free_ports(2)),
         layers=TWO,
         timing=Timing(role_lost_ms=4_000),  # one that is stopped is waited for so long
     )
@@ -151,6 +154,16 @@ def test_a_replacing_key_has_one_winner_after_a_crash(live: Lasting) -> None:
             for key in last:
                 await one.unpublish(key=key)
             assert await given(urls[1]) == {}
+
+    live.run(story())
+
+
+def test_mqtt_and_the_sdk_get_equal_sets_while_matchers_grow_and_a_connection_point_dies(live: Lasting) -> None:
+    async def story() -> None:
+        assert (await live.broker.admin.scale(matchers=1, timeout_s=PATIENCE_S))["state"] == "done"
+        async with mixed_traffic(live.broker, live.config.mqtt.port):
+            assert (await live.broker.admin.scale(matchers=3, timeout_s=PATIENCE_S))["state"] == "done"
+            await strike(live.broker, "connection_point", 1)
 
     live.run(story())
 

@@ -1,0 +1,82 @@
+"""The same readings by MQTT and by the SDK, to subscribers of both kinds, while a test changes the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+
+import paho.mqtt.client as paho
+
+from cluster import connect
+from tests.live.processes import eventually
+
+FILTER = "no2 > 40 or not (n > 5)"
+WAYS = ("mqtt", "sdk")
+
+
+@contextlib.asynccontextmanager
+async def device(port, name, got=None):
+    """Yield a paho client with a kept session, which reconnects by itself. got: takes what matches FILTER."""
+    client = paho.Client(paho.CallbackAPIVersion.VERSION2, name, clean_session=False)
+    client.reconnect_delay_set(1, 1)
+    granted = []
+    if got is not None:
+        client.on_connect = lambda *_: client.subscribe(f"where/{FILTER}/mixed/#", 2)
+        client.on_subscribe = lambda *_: granted.append(True)
+        client.on_message = lambda _, __, one: got.append((one.topic.split("/")[-1], json.loads(one.payload)["n"]))
+    client.connect("127.0.0.1", port)
+    client.loop_start()
+    try:
+        await eventually(lambda: granted or (got is None and client.is_connected()))
+        yield client
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
+@contextlib.asynccontextmanager
+async def mixed_traffic(broker, mqtt_port):
+    """Publish all the while, and check in the end that everybody has all that matches.
+
+    Both publishers and one MQTT subscriber are at connection point 1, which may be killed.
+    """
+    got = {"sdk": [], "mqtt at 0": [], "mqtt at 1": []}
+    sent = []
+    async with (
+        device(mqtt_port, "mixed-0", got["mqtt at 0"]),
+        device(mqtt_port + 1, "mixed-1", got["mqtt at 1"]),
+        device(mqtt_port + 1, "mixed-sensor") as sensor,
+        connect(broker.endpoints[1], client_id="mixed-publisher") as publisher,
+        connect(broker.endpoints[0], client_id="mixed-subscriber") as subscriber,
+        asyncio.TaskGroup() as group,
+    ):
+        subscription = await subscriber.subscribe(f'({FILTER}) and topic starts_with "mixed/"')
+        last = 1 << 30
+
+        async def read():
+            async for one in subscription:
+                got["sdk"].append((one.attributes["topic"].split("/")[-1], one.attributes["n"]))
+
+        async def write():
+            while len(sent) < last:
+                reading = {"n": len(sent), "no2": len(sent) * 37 % 100}
+                sent.append(reading)
+                sensor.publish("mixed/mqtt", json.dumps(reading), qos=2)
+                await publisher.publish(reading | {"topic": "mixed/sdk"})
+                await asyncio.sleep(0.005)
+
+        reader, writer = group.create_task(read()), group.create_task(write())
+        await eventually(lambda: all(got.values()))
+        yield
+        last = len(sent) + 30
+        await writer
+        expected = {(way, one["n"]) for way in WAYS for one in sent if one["no2"] > 40 or one["n"] <= 5}
+        await eventually(lambda: all(expected <= set(found) for found in got.values()))
+        reader.cancel()
+    for name, found in got.items():
+        assert set(found) == expected, name
+        # What the SDK publishes has QoS 1, so it may come twice to the subscriber that has lost its connection.
+        once = [one for one in found if name != "mqtt at 1" or one[0] == "mqtt"]
+        assert len(once) == len(set(once)), name
+    print(f"{len(sent)} readings each way, {len(expected)} notifications for each subscriber")
