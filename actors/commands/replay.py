@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 import click
 
 from actors.commands.connecting import connected
+from actors.commands.duration import DurationType
 from actors.commands.failures import Interrupted
 from actors.commands.options import ClientOptions, acknowledge_option, client_options, plural
 from actors.commands.publishing import publish_all
@@ -75,6 +76,14 @@ class SpeedType(click.ParamType):  # type: ignore[type-arg]
 )
 @click.option("--dates", type=click.Choice(ORDERS), help="How 02/03/2026 is meant, where the file does not tell.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N readings.")
+@click.option(
+    "--valid-for",
+    type=DurationType(),
+    metavar="DURATION",
+    default=0.0,
+    help="Also give each reading to later subscribers that ask for what is valid, such as the web page: for so long "
+    "after it is published (30, 10m).",
+)
 @table_options
 @click.pass_context
 def replay(
@@ -87,6 +96,7 @@ def replay(
     time_attribute: str,
     dates: str | None,
     limit: int | None,
+    valid_for: float,
     table: TableOptions,
 ) -> None:
     """Publish the readings at PATH: a CSV file or JSON lines, plain or gzipped, or a folder of Madrid's air-quality
@@ -127,7 +137,7 @@ def replay(
             source = shown if speed is None else paced(shown, speed, (times or Times(time_attribute, dates)).at)
             async with connected(client) as connection:
                 try:
-                    await publish_all(connection, source, ack, outcome.refused.append)
+                    await publish_all(connection, source, ack, outcome.refused.append, valid_for)
                 finally:
                     outcome.refused_by_cluster = connection.rejected
 

@@ -400,6 +400,14 @@ class BlockingSubscription(BlockingStream[Subscription]):
         """What the broker does when this stream is not read in time."""
         return self._stream.policy
 
+    def caught_up(self) -> list[Notification]:
+        """Return everything that `initial="valid"` brings, once it has come; see `Subscription.caught_up`."""
+        self._taken.extend(self._thread.run(self._stream.caught_up()))
+        valid = []
+        while self._taken and self._taken[0].initial:
+            valid.append(self._taken.popleft())
+        return valid
+
     def current(self) -> None:
         """Have the rule tell anew what holds now; see `Subscription.current`."""
         self._thread.run(self._stream.current())

@@ -166,6 +166,11 @@ class Delivery:
         """Return where the number's notifications go; None when it is closed here."""
         return self._inboxes.get(number)
 
+    def awaits_valid(self, number: int) -> bool:
+        """Tell whether valid publications are still to come for a subscription."""
+        served = self._served.get(number)
+        return served is not None and not served.complete
+
     def open_wide(self, inbox: Inbox) -> None:
         """Send everything to this inbox and nothing to the others, until it is closed."""
         assert self.wide is None, "a client-wide stream is open"
@@ -512,6 +517,8 @@ class Delivery:
                 self.pass_over()
         if served is not None and frame.last:
             served.complete = True
+            if frame.number in self._inboxes:
+                touched.add(self._inboxes[frame.number])  # `caught_up` waits for this, also if nothing was valid
         return touched
 
     def notify_told(self, frame: Notify, *, counted: bool) -> set[Inbox]:

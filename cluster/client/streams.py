@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
 
+from msgspec.structs import replace
+
 from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification
 from cluster.client.requests import Request
@@ -293,6 +295,37 @@ class Subscription(_Subscribed):
         self._client._flush_soon()
         await future
         self._client._raise_unless_done(request)
+
+    async def caught_up(self) -> list[Notification]:
+        """Wait until everything that `initial="valid"` brings has come, and take it from the stream.
+
+        Returns: these notifications, as far as nobody else has read them; the stream goes on with the live ones.
+                 Cancelling this leaves them in the stream.
+        Raises:  RefusedError in a durable session or with a rule, where the broker does not mark their end, and for a
+                 subscription that is closed; ConnectionLostError.
+        """
+        from cluster.client.filters import split_rule
+
+        if self._delivery.positions is not None or split_rule(self.filter)[1]:
+            raise RefusedError("caught_up is not for durable sessions or subscriptions with a rule", code="unknown")
+        valid: list[Notification] = []
+        live: list[Notification] = []
+        try:
+            while True:
+                # Live ones are taken too: after a reconnect they lie before valid ones, which need their credit.
+                while self._queue and (self._queue[0].initial or self._delivery.awaits_valid(self.id)):
+                    notification = await anext(self)
+                    (valid if notification.initial and not live else live).append(notification)
+                if self._end is None and not self._delivery.awaits_valid(self.id):
+                    complete, valid = valid, []
+                    return complete
+                await self._arrival()
+        except StopAsyncIteration:
+            raise RefusedError(f"subscription {self.id} is closed", code="closed") from None
+        finally:
+            if self._gone is None:
+                # As copies that hold no credit, since theirs was released when they were taken.
+                self._queue.extendleft(replace(one, _holders=0) for one in reversed([*valid, *live]))
 
     async def current(self) -> None:
         """Have the rule tell anew what holds now: the conditions that have begun, who is silent, the first ones.
