@@ -27,7 +27,7 @@ FLOORS = (
     ("language",),
     ("folding",),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
-    ("users", "readings"),
+    ("users", "readings", "portal"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),
     ("role", "output", "sdk", "cluster"),
     ("testing", "spark"),
