@@ -24,7 +24,9 @@ In the order of reading:
 
     run_files.py, asking.py how commands find a running cluster, and ask its coordinator
     cli.py, commands/       the command `kittiwake`, a file for each command
-    demo.py                 `kittiwake demo`, with demo_oracle.py and demo_tally.py, which prove its result
+    demo.py                 `kittiwake demo`, with demo_oracle.py and demo_tally.py, which prove its result,
+                            and demo_city.py, which keeps the city going
+    web/                    the web page's process
 
 The manual for users is README.md beside this file.
 """

@@ -24,15 +24,16 @@ Stamps = tuple[tuple[int, int, int], ...]
 
 
 class CertificateFiles:
-    """The files that `client_port.tls` names. Raises ConfigError if they cannot be used at the start.
+    """The files that a setting names. Raises ConfigError if they cannot be used at the start.
 
     context: for new connections. When the files change, it is replaced, unless the new ones cannot be used.
     """
 
-    def __init__(self, files: TlsFiles) -> None:
+    def __init__(self, files: TlsFiles, setting: str = "client_port.tls") -> None:
+        self._setting = setting
         self._files = files
         self._stamps = self._look()
-        self.context, self._ends_s = read_certificate(files)
+        self.context, self._ends_s = read_certificate(files, setting)
         self._warn()
 
     def refresh(self) -> None:
@@ -42,7 +43,7 @@ class CertificateFiles:
             return
         self._stamps = stamps
         try:
-            self.context, self._ends_s = read_certificate(self._files)
+            self.context, self._ends_s = read_certificate(self._files, self._setting)
         except ConfigError as error:
             log.error("%s; clients are still shown the certificate from before", error)
         else:
@@ -73,11 +74,11 @@ class CertificateFiles:
         return tuple(stamps)
 
 
-def read_certificate(files: TlsFiles) -> tuple[ssl.SSLContext, float]:
+def read_certificate(files: TlsFiles, setting: str = "client_port.tls") -> tuple[ssl.SSLContext, float]:
     """Return what a server speaks TLS with, and when the first certificate of its chain expires, in seconds since 1970.
 
     Always a new context: one that is in use would be left half changed by a certificate without its key.
-    Raises: ConfigError.
+    Raises: ConfigError, which names the setting.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -92,14 +93,14 @@ def read_certificate(files: TlsFiles) -> tuple[ssl.SSLContext, float]:
     except (OSError, ValueError) as error:  # SSLError is an OSError
         pair = f"certificate {files.certificate}, key {files.key}"
         raise ConfigError(
-            f"client_port.tls: {pair}: {_why(error, 'no certificate and its key in PEM form, not encrypted')}"
+            f"{setting}: {pair}: {_why(error, 'no certificate and its key in PEM form, not encrypted')}"
         ) from error
     if files.client_ca is not None:
         try:
             context.load_verify_locations(files.client_ca)
         except OSError as error:
             raise ConfigError(
-                f"client_port.tls: client_ca {files.client_ca}: {_why(error, 'no certificates in PEM form')}"
+                f"{setting}: client_ca {files.client_ca}: {_why(error, 'no certificates in PEM form')}"
             ) from error
         context.verify_mode = ssl.CERT_OPTIONAL
     return context, ends_s

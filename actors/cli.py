@@ -31,6 +31,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("stop", "stop", "End a running cluster."),
         CommandEntry("status", "status", "Show how a running cluster is."),
         CommandEntry("top", "top", "Watch a running cluster."),
+        CommandEntry("web", "web", "Serve the live map and the console."),
         CommandEntry("scale", "scale", "Change how many slices the layers have."),
         CommandEntry("replace", "scale", "Put a new process in the place of a slice."),
         CommandEntry("transitions", "scale", "Show what the view changes were."),

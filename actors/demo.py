@@ -5,6 +5,7 @@
     six clients subscribe, one publishes everything at full speed
     the oracle's answer is awaited, then the deliveries that are still missing, then a moment of quiet
     the table
+    if the demo is to stay        the city goes on in the browser (demo_city.py)
 
 The delivered sets are compared, publication by publication (demo_tally.py), not just their sizes; doubles, order and
 a sample of the contents as well. The exit code follows.
@@ -22,19 +23,21 @@ import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from actors import demo_city
 from actors.commands.options import plural
 from actors.commands.publishing import publish_all
 from actors.commands.status import lost_members
 from actors.commands.troubles import describe_report
 from actors.demo_oracle import Oracle, Source
 from actors.demo_tally import DeliveryComparison, DeliveryTally, judge
+from actors.run_files import running_at
 from cluster.config import ClientPort, Config, load_config
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.readings import Readings, ReadingsReport
@@ -114,28 +117,46 @@ async def demo(
     signals: SignalHandlers,
     show: Show,
     report: Path | None = None,
+    *,
+    stay: bool = False,
+    open_page: Show | None = None,
 ) -> DemoOutcome:
     """Run the whole demo.
 
     config: None is one process a layer, on any free port. data: a folder of Madrid's; None is the generator.
     report: the folder below which the matched output goes (OUTPUT); what an earlier demo has left there goes away.
+    stay:   after a right result, go on replaying until a signal comes. open_page: is given the page's address.
     """
     from actors.launch import launch
+    from actors.web.child import web_child
+    from actors.web.listening import check_page
 
     source = Source(data, READINGS, limit)
     readings = source.open()  # before anything starts: the path may be wrong
     interests: tuple[DemoSubscriber, ...] = CITY if data is None else MADRID
     if config is None:
-        config = demo_config()
+        config = demo_city.with_page(demo_config(), data)
+        config = demo_city.with_history(config) if stay else config
+        if running_at(config.directory) is None:
+            demo_city.forget_earlier_city(config)
     config = without_login(config, show)
     if report is not None:
         interests = (*interests, ARCHIVE)
         config = with_output(config, report / OUTPUT)
+    check_page(config)
     started = time.perf_counter()
     with Oracle(source, [interest.filter for interest in interests], min(4, os.cpu_count() or 1)) as oracle:
-        show("starting the cluster")
-        async with launch(config, fresh=True, say=show) as broker:
+        async with web_child(config, show) as page, AsyncExitStack() as stack:
+            if page is not None:
+                page.announce(matchers=0)
+                show(f"the city: {page.url}{demo_city.FIRST_VIEW}")
+                if open_page is not None:
+                    open_page(page.url + demo_city.FIRST_VIEW)
+            show("starting the cluster")
+            broker = await stack.enter_async_context(launch(config, fresh=True, say=show))
             signals.arm()
+            if page is not None:
+                page.announce(matchers=config.layers.matchers)
             show(
                 f"up in {time.perf_counter() - started:.1f} s: {_layers(config)}; "
                 f"clients connect to {', '.join(broker.endpoints)}"
@@ -163,6 +184,12 @@ async def demo(
                 meanwhile=resize,
             )
             outcome = DemoOutcome(right, [] if report is None else await broker.admin.transitions())
+            if stay and right and page is not None:
+                published = readings.report.published if limit is None else min(limit, readings.report.published)
+                page.announce(delivered=published)
+                skip = 0 if data is not None and limit is None else published
+                with suppress(asyncio.CancelledError):  # Ctrl-C is how this part is meant to end
+                    await demo_city.go_on(config, broker, page, demo_city.city_year(data), skip, show)
     return outcome
 
 
@@ -174,7 +201,8 @@ def without_login(config: Config, show: Show) -> Config:
     if config.users is not None or config.client_port.tls is not None:
         show("without the users and the TLS of the configuration, for this machine alone")
         port = ClientPort(port=config.client_port.port)
-        config = msgspec.structs.replace(config, users=None, client_port=port)
+        web = msgspec.structs.replace(config.web, host=port.host, tls=None)
+        config = msgspec.structs.replace(config, users=None, client_port=port, web=web)
     if config.users_file.exists():
         raise KittiwakeError(
             f"the demo's clients cannot log in to a cluster with users, and there is {config.users_file}; "

@@ -72,8 +72,8 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     Goes on from what the data directory holds, if a cluster was there before: with the sizes that it had last, unless
     the configuration asks for others than it did then. KITTIWAKE_CONFIG in the environment stands for --config.
 
-    Prints one line for each connection point, its URL, when clients can connect; on stderr, what takes long, which
-    processes are lost and when they are back.
+    Prints one line for each connection point, its URL, when clients can connect; on stderr, the addresses of the web
+    page, what takes long, which processes are lost and when they are back.
 
     \b
     kittiwake up
@@ -146,9 +146,13 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 
 async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | None) -> None:
     from actors.launch import launch
+    from actors.web.addresses import address_lines
+    from actors.web.child import web_child
+    from actors.web.listening import check_page
 
     begun_s = time.monotonic()
-    async with launch(config, fresh=fresh, say=_tell) as broker:
+    check_page(config)
+    async with launch(config, fresh=fresh, say=_tell) as broker, web_child(config, _tell) as page:
         signals.arm()
         for endpoint in broker.endpoints:
             click.echo(endpoint)
@@ -160,7 +164,8 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
             err=True,
         )
         hints = _hints(config, broker.endpoints, path)
-        for line in (*mqtt_line(broker.mqtt_addresses, config), *who_gets_in(config), hints):
+        page_lines = [] if page is None else address_lines(config, page.url)
+        for line in (*mqtt_line(broker.mqtt_addresses, config), *page_lines, *who_gets_in(config), hints):
             click.echo(line, err=True)
         incidents = Incidents()
         heard_s = time.monotonic()

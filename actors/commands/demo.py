@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -31,11 +33,27 @@ from actors.commands.running import run
     metavar="DIR",
     help="Write the matched output to DIR/output and, at the end, DIR/report.html on it.",
 )
+@click.option(
+    "--stay/--once",
+    default=None,
+    help="After the comparison, go on replaying the city for the web page until Ctrl-C, or end. It stays if it runs in "
+    "a terminal without --limit and --report.",
+)
+@click.option("--open", "opens", is_flag=True, help="Open the web page in a browser.")
 @config_option
 @click.pass_context
-def demo(ctx: click.Context, data: str | None, limit: int | None, report: Path | None, config_path: str | None) -> None:
+def demo(
+    ctx: click.Context,
+    data: str | None,
+    limit: int | None,
+    report: Path | None,
+    stay: bool | None,
+    opens: bool,
+    config_path: str | None,
+) -> None:
     """Start a cluster on this machine, subscribe six clients with typical interests, publish readings at full speed,
-    and compare what each got with what a plain evaluation of its filter says.
+    and compare what each got with what a plain evaluation of its filter says. Then the city goes on as a live map in
+    the browser, an hour a second, while the cluster grows by a matcher.
 
     Exit code 0 if every delivered set is equal, nothing came twice or out of order; else 1.
 
@@ -43,7 +61,7 @@ def demo(ctx: click.Context, data: str | None, limit: int | None, report: Path |
     what the cluster has written: a map, plots and tables of the readings, and the delay around each change.
 
     \b
-    kittiwake demo
+    kittiwake demo --open
     kittiwake demo --data madrid/ --report out/
     kittiwake demo --config cluster.yaml --limit 500000
     """
@@ -57,11 +75,24 @@ def demo(ctx: click.Context, data: str | None, limit: int | None, report: Path |
 
         check_analytics()  # before anything starts: what is missing is better said now
         folder_of(report)
-    outcome = run(lambda signals: whole_demo(config, data, limit, signals, click.echo, report), fast=True)
+    if stay is None:
+        stay = sys.stdin.isatty() and sys.stdout.isatty() and limit is None and report is None
+    open_page = _open_in_browser if opens else None
+    outcome = run(
+        lambda signals: whole_demo(config, data, limit, signals, click.echo, report, stay=stay, open_page=open_page),
+        fast=True,
+    )
     if report is not None:
         click.echo("\nanalysing what the cluster has written")
         click.echo(f"report: {write_report(report, data, outcome.operations).resolve()}")
     ctx.exit(0 if outcome.right else 1)
+
+
+def _open_in_browser(url: str) -> None:
+    import webbrowser
+
+    # On a thread, as some browsers return only when they are closed.
+    threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
 
 
 def write_report(folder: Path, data: str | None, operations: list[dict[str, Any]]) -> Path:

@@ -17,6 +17,7 @@ _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop 
 EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
+    "aiohttp": "web",
 }
 """Modules that the base installation lacks, and the extra that brings them; pyarrow is in both."""
 _SHOWN = 100  # characters of a filter around the place of trouble

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import actors.launch
+import actors.web.addresses
+import actors.web.child
 from actors.commands import broker as module
 from actors.commands.broker import Incidents
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from tests.unit.commands.test_cli import LOST, STATUS, interrupt, kittiwake
 
+PAGE = "http://127.0.0.1:7380/"
 ENDPOINTS = ["kittiwake://127.0.0.1:7400", "kittiwake://127.0.0.1:7401"]
 
 
@@ -44,6 +48,8 @@ class Launched:
         self.left = 0
         self.broker: Any = Broker()
         monkeypatch.setattr(actors.launch, "launch", self._launch)
+        monkeypatch.setattr(actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE)))
+        monkeypatch.setattr(actors.web.addresses, "new_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)
         monkeypatch.setattr(module, "in_container", lambda: False)
 
@@ -70,6 +76,7 @@ def test_it_prints_bare_addresses_for_scripts_and_sentences_for_people(launched:
         "kittiwake: loading matcher 0",
         "ready on kittiwake://127.0.0.1:7400,127.0.0.1:7401 after 0 s, data in ~/.local/state/kittiwake/local; "
         "Ctrl-C ends it",
+        f"the map: {PAGE}  the console: {PAGE}cluster#KEY",
         "open to all users of this machine; kittiwake user add closes it",
         "try, in another terminal:  kittiwake sub          everything, as it comes",
         "                           kittiwake replay demo  a made-up city, an hour a second",
@@ -161,7 +168,7 @@ def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> N
     launched.broker = Silent()
     result = kittiwake("up")
     assert result.exit_code == 0
-    said = [line.partition(":")[2].strip() for line in result.stderr.splitlines()[5:]]
+    said = [line.partition(":")[2].strip() for line in result.stderr.splitlines()[6:]]
     # Each is told once.
     assert [line.partition(":")[0] for line in said] == [
         "no answer",

@@ -1,0 +1,66 @@
+"""`kittiwake web`."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import click
+from msgspec.structs import replace
+
+from actors.commands.choosing import chosen_config, given_config
+from actors.commands.failures import Interrupted
+from actors.commands.options import cluster_option
+from actors.commands.running import run
+from cluster.config import Config, load_config
+
+
+@click.command(short_help="Serve the live map and the console.")
+@cluster_option
+@click.option(
+    "--url",
+    metavar="URL",
+    help="Serve only the map, of the cluster at this address. It logs in with web.user and web.password_file of the "
+    "configuration, or else with KITTIWAKE_USER and KITTIWAKE_PASSWORD.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    metavar="PORT",
+    help="Where browsers connect, in place of web.port; 0 takes any free port.",
+)
+@click.option("--dev", is_flag=True, help="Read the page's files again at each reload, for those who edit them.")
+def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -> None:
+    """Serve the web page until SIGINT (Ctrl-C) or SIGTERM, and print its address.
+
+    `kittiwake up` serves the page itself. This command is for another machine, or for a cluster with
+    `web: {enabled: false}`. The settings are in the section `web` of the configuration.
+
+    \b
+    kittiwake web --port 8080
+    kittiwake web --url kittiwakes://broker.example --config portal.yaml
+    """
+    from actors.web.addresses import address_lines
+    from actors.web.connecting import local_client, remote_client
+    from actors.web.files import PageFiles
+    from actors.web.listening import check_files, listen, page_url
+    from actors.web.server import serve_for_ever
+    from actors.web.site import Site
+
+    if url is None:
+        config = chosen_config(config_path)
+        site = Site(config, partial(local_client, config), files=PageFiles(reread=dev))
+    else:
+        path = given_config(config_path)
+        config = Config() if path is None else load_config(path)
+        site = Site(config, partial(remote_client, config, url), local=False, files=PageFiles(reread=dev))
+        site.connect()  # a wrong address or a missing file is reported at once
+    check_files(config)
+    with listen(config.web if port is None else replace(config.web, port=port)) as listener:
+        address = page_url(config, listener)
+        click.echo(address)
+        if site.local:
+            click.echo("\n".join(address_lines(config, address, keep_key=True)), err=True)
+        try:
+            run(lambda _: serve_for_ever(site, listener), fast=True)
+        except Interrupted:
+            click.echo("kittiwake: down", err=True)

@@ -1,0 +1,124 @@
+"""What the page offers, from the configuration: quantities, their limits, the map's background (`GET /about`)."""
+
+from __future__ import annotations
+
+import math
+import zoneinfo
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from cluster.config import SHIPPED_OUTLINES, WebSettings
+from cluster.errors import ConfigError, FilterError
+from cluster.portal.question import Area, MapQuestion
+from cluster.readings.limits import Limit, load_limits
+
+OUTLINES = Path(__file__).with_name("page") / "outlines"
+OUTLINE_BYTES_MAX = 8 << 20
+HOURS = {"hour": 1, "eight_hours": 8, "day": 24}
+"""The averagings that a live map can be held against."""
+USUAL_ORDER = ("no2", "o3", "pm10", "pm25")
+
+
+class About:
+    """The settings with the files that they name. Raises ConfigError.
+
+    hours_needed: for a mean over so many hours, how many of them must have a value.
+    outline:      the user's own GeoJSON file, if there is one.
+    """
+
+    def __init__(self, settings: WebSettings) -> None:
+        self._settings = settings
+        listed = load_limits(settings.limits)
+        self._units = {limit.quantity: limit.unit for limit in listed.limits}
+        usable = [limit for limit in listed.limits if limit.averaging in HOURS and limit.consecutive == 1]
+        self._limits = sorted(usable, key=lambda limit: HOURS[limit.averaging])
+        limited = [limit.quantity for limit in usable] or list(self._units)
+        usual = [name for name in USUAL_ORDER if name in limited]
+        self.quantities = list(dict.fromkeys(settings.quantities or [*usual, *limited]))
+        coverage = listed.coverage
+        self.hours_needed = {1: 1, 8: math.ceil(8 * coverage.eight_hours), 24: math.ceil(24 * coverage.day)}
+        shipped = settings.outline is None or settings.outline in SHIPPED_OUTLINES
+        self.outline = None if shipped else _read_outline(Path(str(settings.outline)))
+        self._check_names()
+
+    def document(self) -> bytes:
+        """Return the JSON for the browser."""
+        settings = self._settings
+        return msgspec.json.encode(
+            {
+                "title": settings.title,
+                "timezone": settings.readings.timezone,
+                "tiles": settings.tiles,
+                "credit": settings.credit,
+                "outlines": self._outlines(),
+                "quantities": [
+                    {
+                        "name": name,
+                        "unit": self._units.get(name, ""),
+                        "limits": [_described(limit) for limit in self._limits if limit.quantity == name],
+                    }
+                    for name in self.quantities
+                ],
+            }
+        )
+
+    def _outlines(self) -> list[dict[str, Any]]:
+        """Return the backgrounds, with addresses relative to the scripts. One with a `bbox` is for stations in it."""
+        if self.outline is not None:
+            return [{"url": "../outline"}]
+        if self._settings.outline is not None:
+            return [{"url": f"outlines/{self._settings.outline}.json"}]
+        names = [f"{name}.json" for name in SHIPPED_OUTLINES if self._settings.tiles is None]
+        return [
+            {"url": f"outlines/{name}", "bbox": msgspec.json.decode((OUTLINES / name).read_bytes())["bbox"]}
+            for name in names
+        ]
+
+    def _check_names(self) -> None:
+        names = self._settings.readings
+        if names.timezone != "UTC" and names.timezone not in zoneinfo.available_timezones():
+            raise ConfigError(f"web.readings.timezone: {names.timezone!r} is no time zone, such as Europe/Madrid")
+        try:
+            for quantity in (names.station, *self.quantities):
+                MapQuestion(quantity, Area(0, 0, 0, 0)).filter(names.latitude, names.longitude)
+        except FilterError as error:
+            raise ConfigError(f"web.readings or web.quantities: {error}") from error
+
+
+def _described(limit: Limit) -> dict[str, object]:
+    return {"name": limit.name, "source": limit.set, "value": limit.value, "hours": HOURS[limit.averaging]}
+
+
+def _read_outline(path: Path) -> bytes:
+    """Return a GeoJSON file without its white space. Raises ConfigError for one that the map could not draw."""
+    where = f"web.outline: {path}"
+    try:
+        if path.stat().st_size > OUTLINE_BYTES_MAX:
+            raise ConfigError(f"{where}: larger than {OUTLINE_BYTES_MAX >> 20} MiB, and each visitor loads it")
+        document = msgspec.json.decode(path.read_text(encoding="utf-8-sig", errors="replace"))
+        positions = list(_positions(document))
+    except OSError as error:
+        raise ConfigError(f"{where}: {error.strerror}") from error
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ConfigError(f"{where}: no GeoJSON: {error}") from error
+    if not positions:
+        raise ConfigError(f"{where}: no GeoJSON: it has no geometry with coordinates")
+    for position in positions:
+        if abs(position[0]) > 360 or abs(position[1]) > 90:
+            raise ConfigError(f"{where}: {position} is no longitude and latitude; convert the file to WGS 84")
+    return msgspec.json.encode(document)
+
+
+def _positions(node: object) -> Iterator[list[float]]:
+    if isinstance(node, dict):
+        for key in ("features", "geometry", "geometries", "coordinates"):
+            yield from _positions(node.get(key))
+    elif isinstance(node, list):
+        if len(node) >= 2 and all(isinstance(part, int | float) for part in node):
+            yield node
+        else:
+            for part in node:
+                yield from _positions(part)

@@ -1,0 +1,19 @@
+"""The lines with which commands tell where the web page is."""
+
+from __future__ import annotations
+
+from actors.web.connecting import login_hint, secret_file
+from actors.web.console.key import new_key, read_key
+from cluster.config import Config
+
+
+def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[str]:
+    """Return the addresses of the map and the console, and how to let the page log in if it cannot.
+
+    The console gets a new key, unless `keep_key` is set and it has one.
+    """
+    key = (read_key(config) if keep_key else None) or new_key(config)
+    lines = [f"the map: {url}  the console: {url}cluster#{key}"]
+    if config.users_file.exists() and not secret_file(config).exists():
+        lines.append(f"the map needs a login of its own: {login_hint(config)}")
+    return lines

@@ -1,0 +1,69 @@
+"""`GET /alarms?quantity=no2&limit=200&hours=1[&area=S,W,N,E]`: when stations crossed a limit, newest first.
+
+The crossings come from the same hourly means as the map. So they exist for any limit that a visitor types, reach back
+to before the question was asked, and cost the cluster nothing; a subscription with `when` would offer none of that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+
+import msgspec
+from aiohttp import web
+
+from cluster.portal.question import Area, MapQuestion
+from cluster.portal.series import Crossing
+from cluster.portal.viewers import Portal
+
+ALARMS_MAX = 100
+REQUESTS_MAX = 8
+"""Requests that are worked on at a time; one more gets status 503."""
+STATIONS_A_TURN = 50
+"""After so many stations the event loop gets a turn."""
+
+
+class _AlarmQuery(msgspec.Struct):
+    quantity: str
+    limit: float
+    hours: int = 1
+    area: Area | None = None
+
+
+class Alarms:
+    """Answers requests from a portal's stations."""
+
+    def __init__(self, portal: Portal) -> None:
+        self._portal = portal
+        self._slots = asyncio.Semaphore(REQUESTS_MAX)
+
+    async def serve(self, request: web.Request) -> web.Response:
+        """Return `[[time, station, entered, value], ...]`, or `{"error": ...}`."""
+        try:
+            query = self._parse(request)
+        except (msgspec.ValidationError, ValueError) as error:
+            return web.json_response({"error": str(error)}, status=400)
+        if self._slots.locked():
+            return web.json_response({"error": "too many requests for alarms at a time"}, status=503)
+        question = MapQuestion(query.quantity, query.area)
+        stations = self._portal.city[query.quantity]
+        found: list[Crossing] = []
+        async with self._slots:
+            for count, series in enumerate(list(stations.series.values()), 1):
+                if question.covers(series.newest.latitude, series.newest.longitude):
+                    found += series.crossings(query.limit, query.hours, self._portal.needed, stations.clock_s or 0)
+                if count % STATIONS_A_TURN == 0:
+                    await asyncio.sleep(0)
+        body = msgspec.json.encode(heapq.nlargest(ALARMS_MAX, found))
+        return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
+
+    def _parse(self, request: web.Request) -> _AlarmQuery:
+        given = {name: value.split(",") if name == "area" else value for name, value in request.query.items()}
+        query = msgspec.convert(given, _AlarmQuery, strict=False)
+        if query.quantity not in self._portal.city:
+            raise ValueError(f"the page does not offer the quantity {query.quantity!r}")
+        if query.hours not in self._portal.needed:
+            raise ValueError(f"hours is {query.hours}, expected one of {list(self._portal.needed)}")
+        if query.area is not None:
+            query.area.check()
+        return query

@@ -1,0 +1,107 @@
+"""Runs the web process as a child of `kittiwake up` or `demo`, and starts it again when it dies.
+
+The parent holds the listening socket, so the address stays the same and browsers wait while there is no child. The
+child (`__main__.py`) reads JSON lines from stdin: the configuration, then the demo's news. It ends when stdin closes,
+which also happens if the parent is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import sys
+import time
+from collections.abc import AsyncIterator, Callable
+
+import msgspec
+
+from actors.web.listening import listen, page_url
+from cluster.config import Config
+
+NICENESS = 10
+"""The cluster's processes come first where the processor is short."""
+RESTART_S = (0.5, 30.0)
+"""The first and the longest pause before a new start. It doubles while the child keeps dying early."""
+END_S = 3.0
+
+
+class WebChild:
+    """The web process, as its parent sees it. url: of the page. started: set after the first attempt to start it."""
+
+    def __init__(self, config: Config, listener: socket.socket, say: Callable[[str], None]) -> None:
+        self.url = page_url(config, listener)
+        self.started = asyncio.Event()
+        self._config = config
+        self._listener = listener
+        self._say = say
+        self._news: dict[str, int] | None = None
+        self._process: asyncio.subprocess.Process | None = None
+
+    def announce(self, **news: int) -> None:
+        """Add to what the page's header says about the demo."""
+        self._news = {**(self._news or {}), **news}
+        self._write(self._news)
+
+    async def keep_running(self) -> None:
+        """Run the process until cancelled."""
+        pause_s = RESTART_S[0]
+        while True:
+            begun_s = time.monotonic()
+            try:
+                code = await self._run()
+                how = f"signal {-code}" if code < 0 else f"exit code {code}"
+            except OSError as error:
+                how = str(error)
+                self.started.set()
+            if time.monotonic() - begun_s > RESTART_S[1]:
+                pause_s = RESTART_S[0]
+            await asyncio.sleep(pause_s)
+            self._say(f"the web process has ended ({how}) and is started again")
+            pause_s = min(2 * pause_s, RESTART_S[1])
+
+    async def _run(self) -> int:
+        descriptor = self._listener.fileno()
+        process = self._process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "actors.web", str(descriptor)),
+            stdin=asyncio.subprocess.PIPE,
+            pass_fds=[descriptor],
+        )
+        assert process.stdin is not None
+        try:
+            with contextlib.suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, process.pid, os.getpriority(os.PRIO_PROCESS, 0) + NICENESS)
+            self._write(self._config)
+            self._write(self._news)
+            self.started.set()
+            return await process.wait()
+        finally:
+            process.stdin.close()
+            try:
+                await asyncio.wait_for(process.wait(), END_S)
+            except TimeoutError:
+                process.kill()
+                await process.wait()
+
+    def _write(self, document: object) -> None:
+        stdin = None if self._process is None else self._process.stdin
+        if stdin is not None and not stdin.is_closing():
+            stdin.write(msgspec.json.encode(document) + b"\n")
+
+
+@contextlib.asynccontextmanager
+async def web_child(config: Config, say: Callable[[str], None]) -> AsyncIterator[WebChild | None]:
+    """Keep a web process running; yield None if the configuration wants none. say: gets a line when it has died."""
+    if not config.web.enabled:
+        yield None
+        return
+    with listen(config.web) as listener:
+        child = WebChild(config, listener, say)
+        keeping = asyncio.create_task(child.keep_running())
+        try:
+            await child.started.wait()  # the caller may block the loop next, as the start of Ray does
+            yield child
+        finally:
+            keeping.cancel()
+            await asyncio.wait([keeping])

@@ -1,0 +1,55 @@
+"""The paths of the visitors' page."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from actors.web.about import About
+from actors.web.alarms import Alarms
+from actors.web.feed import Recent
+from actors.web.files import StaticBody
+from actors.web.site import Site
+from actors.web.sockets import VisitorSockets
+from cluster.portal.viewers import Portal
+
+LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
+"""The task that keeps the map alive. It ends only by a bug, and the process must then end too."""
+
+
+def install(app: web.Application, site: Site, recent: Recent) -> None:
+    """Add `/`, `/about`, `/outline`, `/live` and `/alarms`. Raises ConfigError for a file that the settings name."""
+    about = About(site.config.web)
+    portal = Portal(site.config.web, about.quantities, about.hours_needed)
+    sockets = VisitorSockets(site, portal, recent)
+
+    async def index(request: web.Request) -> web.Response:
+        return site.files.page(request, "index.html")
+
+    async def running(app: web.Application) -> AsyncIterator[None]:
+        task = app[LIVE_MAP] = asyncio.create_task(sockets.run())
+        yield
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+
+    app.cleanup_ctx.append(running)
+    app.router.add_get("/", index)
+    app.router.add_get("/about", _constant_json(about.document()))
+    app.router.add_get("/live", sockets.serve)
+    app.router.add_get("/alarms", Alarms(portal).serve)
+    if about.outline is not None:
+        app.router.add_get("/outline", _constant_json(about.outline))
+
+
+def _constant_json(content: bytes) -> Handler:
+    body = StaticBody(content, "application/json")
+
+    async def answer(request: web.Request) -> web.Response:
+        return body.response(request)
+
+    return answer

@@ -1,0 +1,231 @@
+"""Feeds the visitors' pictures: one subscription for each, and the history for what came before it.
+
+The web process is connected to the cluster only while somebody looks at the map. Its subscriptions have the policy
+`drop_oldest`, so the cluster never waits for it. `latest_per_key(station)` would leave hours out of the running means
+whenever two readings of a station wait for a moment, as they do while a new subscription gets its valid ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Literal
+
+import msgspec
+
+from actors.web.site import Site
+from actors.web.users import KnownUsers
+from cluster.client import Client, Notification
+from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
+from cluster.portal.picture import Picture
+from cluster.portal.series import HOUR_S, KEPT_HOURS, Measurement
+from cluster.portal.viewers import Portal
+from cluster.readings.reading import Reading, ReadingColumns, readings_of
+
+log = logging.getLogger("kittiwake.web")
+
+RETRY_S = 1.0
+REFUSED_RETRY_S = 10.0
+"""After a refused login or subscription. Ten failed logins in a minute would lock the user out."""
+USERS_LAG_S = 5.0
+"""A change of the file with the users is in force in the cluster after this time."""
+HISTORY_LAG_S = 10.0
+"""What a subscription has missed is in the history after about this time."""
+HISTORY_PATIENCE_S = 1.0
+"""A new picture waits no longer than this for the history."""
+
+ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
+Recent = Callable[[str, int], Awaitable[list[Reading]]]
+"""Returns the stored readings of a quantity, oldest first, for so many seconds before each station's newest."""
+
+
+class Feed:
+    """Keeps the portal's stations up to date while `run` runs. changed: called when viewers may be due a frame."""
+
+    def __init__(self, site: Site, portal: Portal, recent: Recent, changed: Callable[[], None]) -> None:
+        self._site = site
+        self._portal = portal
+        self._recent = recent
+        self._changed = changed
+        self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
+        self._state: ClusterState = "connecting"
+        self._client: Client | None = None
+        self._pictures_changed = asyncio.Event()
+        self._fills: dict[str, asyncio.Task[None]] = {}
+        self._incomplete: set[str] = set()
+        """Quantities of which readings may have been missed lately."""
+        self._last_warning = ""
+
+    @property
+    def state(self) -> ClusterState:
+        """How the connection to the cluster is."""
+        return "unreachable" if self._client is not None and not self._client.connected else self._state
+
+    def follow_pictures(self) -> None:
+        """Have subscriptions opened and closed for the portal's pictures. Without a cluster, show what is known."""
+        self._pictures_changed.set()
+        if self.state in ("unreachable", "refused"):
+            for picture in self._portal.pictures.values():
+                self._portal.complete(picture)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with asyncio.TaskGroup() as self._tasks:
+            self._tasks.create_task(self._fill_gaps())
+            changes = self._permission_changes()
+            while True:
+                following = self._tasks.create_task(self._follow())
+                await anext(changes)
+                outdated = [following, *self._fills.values()]
+                for task in outdated:
+                    task.cancel()
+                await asyncio.wait(outdated)
+                self._portal.forget_readings()
+
+    async def _permission_changes(self) -> AsyncIterator[None]:
+        """Yield when what the page's user may receive has changed: readings that came before must not stay on the map.
+
+        Yields twice for each change, as the cluster reads the file with the users a little later than this process may.
+        """
+        users = KnownUsers(self._site.config)
+
+        async def receives() -> object:
+            permission = (await users.gate()).permission(self._site.config.web.user)
+            return None if permission is None else [permission.receives]
+
+        known = await receives()
+        while True:
+            await asyncio.sleep(RETRY_S)
+            if self._site.local and known != (known := await receives()):
+                yield
+                await asyncio.sleep(USERS_LAG_S)
+                yield
+
+    async def _follow(self) -> None:
+        for quantity in self._portal.city:
+            self._filling(quantity)
+        while True:
+            while not self._portal.pictures:
+                self._state = "connecting"
+                await self._next_change()
+            await self._connect()
+
+    async def _next_change(self) -> None:
+        await self._pictures_changed.wait()
+        self._pictures_changed.clear()
+
+    async def _connect(self) -> None:
+        """Stay connected until no picture is left. After a failure, wait before returning."""
+        try:
+            try:
+                async with self._site.connect() as self._client:
+                    self._state, self._last_warning = "connected", ""
+                    await self._subscribe_all(self._client)
+            finally:
+                self._client = None
+        except* KittiwakeError as errors:
+            error = errors.exceptions[0]
+            ended = isinstance(error, ConnectionLostError) and error.code not in ("unreachable", "connection")
+            self._state = "refused" if ended or isinstance(error, ConfigError) else "unreachable"
+            if self._state == "refused":
+                self._warn(f"the map gets no readings: {error}")
+            self._changed()
+            await asyncio.sleep(REFUSED_RETRY_S if ended else RETRY_S)
+
+    async def _subscribe_all(self, client: Client) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            reader = tasks.create_task(self._read(client))
+            subscribed: dict[Picture, asyncio.Task[None]] = {}
+            while True:
+                wanted = set(self._portal.pictures.values())
+                for picture in subscribed.keys() - wanted:
+                    subscribed.pop(picture).cancel()
+                for picture in wanted - subscribed.keys():
+                    subscribed[picture] = tasks.create_task(self._subscribe(client, picture))
+                if not wanted:
+                    reader.cancel()
+                    return
+                await self._next_change()
+
+    async def _subscribe(self, client: Client, picture: Picture) -> None:
+        """Keep the subscription of a picture open until cancelled."""
+        question, columns = picture.question, self._columns
+        text = question.filter(columns.latitude, columns.longitude)
+        while True:
+            fill = self._filling(question.quantity)
+            try:
+                async with await client.subscribe(text, policy="drop_oldest", initial="valid") as subscription:
+                    await subscription.caught_up()
+                    await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also gives `_read` its turn
+                    self._incomplete.add(question.quantity)
+                    self._portal.complete(picture)
+                    self._changed()
+                    await subscription.take()  # `_read` gets the notifications; this raises if the cluster ends it
+            except (FilterError, RefusedError) as error:
+                self._warn(f"the map gets no readings of {question.quantity}: {error}")
+                self._portal.complete(picture, refused=True)
+                self._changed()
+            await asyncio.sleep(REFUSED_RETRY_S)
+
+    async def _read(self, client: Client) -> None:
+        losses = 0
+        async with client.notifications() as stream:
+            while notifications := await stream.take():
+                for notification in notifications:
+                    self._take(notification)
+                if losses != (losses := client.reconnections + sum(client.dropped.values())):
+                    self._incomplete.update(question.quantity for question in self._portal.pictures)
+                self._changed()
+
+    def _take(self, notification: Notification) -> None:
+        publisher, accepted_s = (notification.publisher, notification.instance), notification.time
+        if notification.publisher.startswith("condition/"):
+            return  # the result of a defined condition, not a measurement
+        for reading in readings_of(notification.attributes, self._columns, accepted_s):
+            stations = self._portal.city.get(reading.quantity)
+            if stations is not None and reading.station is not None:
+                stations.take(reading.station, _measurement(reading), publisher, accepted_s)
+
+    async def _fill_gaps(self) -> None:
+        """Read the history again for quantities with missed readings, once it has had the time to get them."""
+        while True:
+            incomplete, self._incomplete = self._incomplete, set()
+            await asyncio.sleep(HISTORY_LAG_S)
+            idle = {one.quantity for one in self._portal.pictures if not self._portal.city[one.quantity].is_live}
+            for quantity in incomplete | idle:
+                await asyncio.wait([self._filling(quantity)])
+
+    def _filling(self, quantity: str) -> asyncio.Task[None]:
+        """Return the task that reads a quantity from the history; start one unless one runs."""
+        if quantity not in self._fills or self._fills[quantity].done():
+            self._fills[quantity] = self._tasks.create_task(self._fill(quantity))
+        return self._fills[quantity]
+
+    async def _fill(self, quantity: str) -> None:
+        by_station: dict[str, list[Measurement]] = {}
+        for reading in await self._recent(quantity, KEPT_HOURS * HOUR_S):
+            if reading.station is not None:
+                by_station.setdefault(reading.station, []).append(_measurement(reading))
+        for station, readings in by_station.items():
+            self._portal.city[quantity].fill(station, readings)
+        self._changed()
+
+    def _warn(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
+            log.warning("%s", text)
+
+
+def _measurement(reading: Reading) -> Measurement:
+    """Return a reading with its place only if that is on the earth. Receivers without a fix send 0, 0."""
+    latitude, longitude = reading.latitude, reading.longitude
+    if (
+        latitude is None
+        or longitude is None
+        or abs(latitude) > 90
+        or abs(longitude) > 180
+        or latitude == longitude == 0
+    ):
+        latitude = longitude = None
+    return Measurement(reading.time_s, reading.value, latitude, longitude)

@@ -1,0 +1,54 @@
+"""The web page's port and address, and what would keep it from starting."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+
+from actors.certificate_files import read_certificate
+from actors.run_files import running_at
+from actors.web.about import About
+from cluster.client.address import join_address
+from cluster.config import Config, WebSettings
+from cluster.errors import KittiwakeError
+
+USUAL_PORT = 7380
+BACKLOG = 1024
+
+
+def check_page(config: Config) -> None:
+    """Raise KittiwakeError if a cluster is to have a page and that could not start."""
+    if config.web.enabled and running_at(config.directory) is None:  # else the cluster's own start has a better error
+        check_files(config)
+        listen(config.web).close()
+
+
+def check_files(config: Config) -> None:
+    """Raise ConfigError if a file that the section `web` names cannot be used."""
+    About(config.web)
+    if config.web.tls is not None:
+        read_certificate(config.web.tls, "web.tls")
+
+
+def listen(settings: WebSettings) -> socket.socket:
+    """Return a socket that listens as the settings say. Raises KittiwakeError."""
+    family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
+    if settings.port is None:
+        with contextlib.suppress(OSError):
+            return socket.create_server((settings.host, USUAL_PORT), family=family, backlog=BACKLOG)
+    try:
+        return socket.create_server((settings.host, settings.port or 0), family=family, backlog=BACKLOG)
+    except OSError as error:
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else "no such host"
+        address = join_address(settings.host, settings.port or USUAL_PORT)
+        raise KittiwakeError(f"the web page cannot listen on {address} (web.host, web.port): {reason}") from error
+
+
+def page_url(config: Config, listener: socket.socket) -> str:
+    """Return the address to open in a browser, with a slash at the end."""
+    settings = config.web
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
+    if config.web_tls is None:
+        return f"http://{join_address(host, listener.getsockname()[1])}/"
+    return f"https://{join_address(next(iter(settings.names), host), listener.getsockname()[1])}/"

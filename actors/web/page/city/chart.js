@@ -1,0 +1,77 @@
+// The chart of a station's past. The only file of the visitors' page that knows uPlot.
+import uPlot from "../vendor/uplot.js";
+import { exact, rounded, timeText, timeZone } from "./words.js";
+
+const HEIGHT = 180;
+const DAY_S = 86_400;
+const FONT = "12px Inter, system-ui, sans-serif";
+
+const href = new URL("../vendor/uplot.css", import.meta.url).href;
+document.head.append(Object.assign(document.createElement("link"), { rel: "stylesheet", href }));
+
+/** @param {string} name of a CSS variable */
+const colour = (name) => getComputedStyle(document.body).getPropertyValue(name).trim();
+
+export class Chart {
+  element = Object.assign(document.createElement("div"), { className: "chart", ariaHidden: "true" });
+  #readout = Object.assign(document.createElement("p"), { className: "muted" });
+  #plot;
+
+  constructor() {
+    const axis = { font: FONT, stroke: () => colour("--muted"), ticks: { show: false } };
+    /** @type {uPlot.Options} */
+    const options = {
+      width: 320,
+      height: HEIGHT,
+      padding: [8, 12, 0, 0],
+      legend: { show: false },
+      cursor: { y: false, drag: { x: false }, points: { show: false } },
+      tzDate: (time) => uPlot.tzDate(new Date(1000 * time), timeZone),
+      scales: { y: { range: (_, low, high) => [Math.min(0, low), Math.max(0, 1.08 * high) || 1] } },
+      axes: [
+        { ...axis, size: 26, space: 60, grid: { show: false }, values: (_, times) => timeLabels(times) },
+        { ...axis, size: 40, grid: { stroke: () => colour("--line"), width: 1 }, values: (_, ticks) => ticks.map(exact) },
+      ],
+      series: [
+        {},
+        { stroke: () => colour("--accent"), fill: () => `${colour("--accent")}22`, width: 1.5 },
+        { stroke: () => colour("--bad"), dash: [5, 4], points: { show: false } },
+      ],
+      hooks: { setCursor: [(plot) => this.#showPointed(plot)] },
+    };
+    this.element.append(this.#readout);
+    this.#plot = new uPlot(options, [[], [], []], this.element);
+    new ResizeObserver(() => {
+      if (this.element.clientWidth) this.#plot.setSize({ width: this.element.clientWidth, height: HEIGHT });
+    }).observe(this.element);
+  }
+
+  /**
+   * Draw points, oldest first, and the limit as a dashed line. The curve breaks where readings are missing.
+   * @param {[time: number, value: number][]} points
+   * @param {number | null} limit
+   */
+  draw(points, limit) {
+    const gaps = points.slice(1).map(([time], index) => time - points[index][0]);
+    const usual = [...gaps].sort((a, b) => a - b)[gaps.length >> 1];
+    /** @type {[number, number | null][]} */
+    const broken = [];
+    points.forEach((point, index) => {
+      broken.push(point);
+      if (gaps[index] > 2.5 * usual) broken.push([point[0] + usual, null]);
+    });
+    this.#plot.setData([broken.map(([time]) => time), broken.map(([, value]) => value), broken.map(() => limit)]);
+  }
+
+  /** @param {uPlot} plot */
+  #showPointed({ cursor: { idx }, data: [times, values] }) {
+    const value = values[idx ?? -1] ?? null;
+    this.#readout.textContent = value === null ? "" : `${timeText(times[idx ?? 0], "short")} · ${rounded(value)}`;
+  }
+}
+
+/** @param {number[]} times */
+function timeLabels(times) {
+  const stepS = times[1] - times[0];
+  return times.map((time) => timeText(time, stepS < 0.9 * DAY_S ? "time" : stepS >= 28 * DAY_S ? "month" : "day"));
+}

@@ -1,0 +1,47 @@
+// The visitor's choices, read from the address and written to it, so that a link shows the same to somebody else.
+/** @import { About, Area, Choices } from "./types" */
+
+export const MEANS_HOURS = [1, 8, 24];
+export const SPANS_DAYS = [1, 7, 31, 365];
+
+/**
+ * Return the choices in the address. What is absent or makes no sense has its default.
+ * @param {About} about
+ * @returns {Choices}
+ */
+export function readChoices({ quantities }) {
+  const query = new URLSearchParams(location.search);
+  return {
+    quantity: (quantities.find(({ name }) => name === query.get("quantity")) ?? quantities[0]).name,
+    area: parseArea(query.get("area") ?? ""),
+    limit: query.get("limit"),
+    hours: MEANS_HOURS.find((hours) => hours === Number(query.get("hours"))) ?? 1,
+    station: query.get("station"),
+    days: SPANS_DAYS.find((days) => days === Number(query.get("days"))) ?? 7,
+    alarms: query.has("alarms"),
+    wall: query.has("wall"),
+    lang: query.get("lang"),
+  };
+}
+
+/**
+ * Return the relative address for some choices.
+ * @param {Choices} choices
+ */
+export function addressOf(choices) {
+  const { hours, days } = choices;
+  const parts = Object.entries({ ...choices, hours: hours !== 1 && hours, days: days !== 7 && days })
+    .filter(([, value]) => value !== null && value !== false)
+    .map(([key, value]) => (value === true ? key : `${key}=${encodeURIComponent(String(value))}`));
+  return `?${parts.join("&").replaceAll("%2C", ",")}`;
+}
+
+/**
+ * @param {string} text
+ * @returns {Area | null}
+ */
+function parseArea(text) {
+  const [south, west, north, east] = text.split(",").map(Number);
+  const valid = -90 <= south && south < north && north <= 90 && -180 <= west && west < east && east <= 180;
+  return valid ? [south, west, north, east] : null;
+}

@@ -1,0 +1,160 @@
+// The visitors' page: its state, and the one function that draws it.
+import { html, render } from "../vendor/lit-html.js";
+import { addressOf, readChoices } from "./choices.js";
+import { controls, tabs } from "./controls.js";
+import { fetchPatiently } from "./fetching.js";
+import { connection, header } from "./header.js";
+import { chosenLimit, sceneOf } from "./judging.js";
+import { stationList, worstStations } from "./list.js";
+import { Live } from "./live.js";
+import { CityMap, MARKS_MAX } from "./map.js";
+import { legend, sentence, summary } from "./summary.js";
+import { loadWords, nameOf, say } from "./words.js";
+/** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
+
+/** A screen reader is told of new values at most this often. */
+const SPEAK_MS = 30_000;
+const REDRAW_MS = 2000;
+
+/** @type {About} */
+const about = await fetchPatiently("about");
+let choices = readChoices(about);
+let ready = false;
+const live = new Live(choices, draw);
+await loadWords(about.timezone);
+
+/** @type {Picture | null} The picture at which the visitor has paused. */
+let paused = null;
+/** @type {Map<Quantity, Limit | null>} The last limit of each: the picture may still be of the former pollutant. */
+const limits = new Map();
+/** @type {string | null} The station whose panel is on the screen. */
+let openStation = choices.station;
+let spoken = { text: "", subject: "", atMs: 0 };
+/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js") }} Loaded at first use. */
+const screens = {};
+
+const mapElement = Object.assign(document.createElement("div"), { id: "map", role: "group", ariaLabel: say("map.keys") });
+const map = new CityMap(mapElement, about, {
+  moved: () => choose(choices.area ? { area: map.area } : {}),
+  picked: (station) => choose({ station }),
+  redraw: () => requestAnimationFrame(draw),
+});
+
+/** @type {Choose} */
+function choose(changes) {
+  const before = choices;
+  choices = { ...choices, ...changes };
+  // A wall keeps its address, so that a reload begins as it was set up. Back closes a station.
+  if (!choices.wall && addressOf(choices) !== addressOf(before)) {
+    history[choices.station === before.station ? "replaceState" : "pushState"](null, "", addressOf(choices));
+  }
+  if (changes.area === null) map.frame(null);
+  applyChoices();
+}
+
+function applyChoices() {
+  live.ask(choices);
+  if (live.asking) paused = null;
+  if (choices.station !== null) import("./station.js").then((station) => loaded({ station }), reloadIfOutdated);
+  if (choices.alarms) import("./alarms.js").then((alarms) => loaded({ alarms }), reloadIfOutdated);
+  draw();
+}
+
+/** @param {typeof screens} screen */
+function loaded(screen) {
+  Object.assign(screens, screen);
+  draw();
+}
+
+/** Reload if the server is there but no longer has this page's scripts, as after an upgrade. */
+async function reloadIfOutdated() {
+  const response = await fetch(import.meta.url, { cache: "no-store" }).catch(() => null);
+  if (response?.status === 404) location.reload();
+}
+
+function togglePause() {
+  paused = paused ? null : live.picture;
+  draw();
+}
+
+/** @param {string} wanted */
+const quantityNamed = (wanted) => about.quantities.find(({ name }) => name === wanted) ?? about.quantities[0];
+
+function draw() {
+  if (!ready) return;
+  const picture = paused ?? live.picture;
+  const quantity = quantityNamed((picture?.question ?? choices).quantity);
+  const chosen = quantityNamed(choices.quantity);
+  limits.set(chosen, chosenLimit(chosen, choices));
+  const wallClock = live.status && live.lostSince === null ? live.status.now : Date.now() / 1000;
+  const scene = sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
+  const title = about.title ?? (map.outline.name ? say("title.of", { city: map.outline.name }) : say("title"));
+  document.title = `${nameOf(quantity.name)} · ${title}`;
+  map.draw(scene, choices.station);
+  const credits = [map.crowded && say("map.crowded", { count: MARKS_MAX }), about.credit, map.outline.credit];
+  const credit = credits.filter(Boolean).join(" · ");
+  render(
+    html`${header(title, scene, live, choices, { paused: paused !== null, toggle: togglePause })}
+      <main data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
+        ${choices.wall ? "" : controls(about.quantities, chosen, choices, choose, () => map.area)}
+        ${summary(scene)}
+        <section class="map card" aria-label=${say("map")}>
+          ${mapElement}
+          ${live.asking && picture && live.lostSince === null ? html`<p class="asking chip">${say("asking")}</p>` : ""}
+          <footer>${legend(scene)}<p class="credit" ?hidden=${!credit}>${credit}</p></footer>
+        </section>
+        <section class="details card" aria-label=${say("stations")}>${details(scene)}</section>
+        <p class="spoken" role="status">${speak(scene)}</p>
+      </main>`,
+    document.body,
+  );
+  moveFocus();
+}
+
+/** @param {Scene} scene */
+function details(scene) {
+  const { wall, station, days, alarms } = choices;
+  if (wall) return worstStations(scene);
+  if (station !== null && screens.station) return screens.station.stationPanel(scene, station, days, choose, draw);
+  return html`${tabs(say("list"), [[false, say("stations")], [true, say("alarms")]], alarms, (alarms) => choose({ alarms }))}
+    ${live.status?.demo?.delivered && !screens.station ? html`<p class="muted">${say("demo.hint")}</p>` : ""}
+    ${alarms ? screens.alarms?.alarmList(scene, draw) : stationList(scene, choose)}`;
+}
+
+/**
+ * Return the text of the live region: new at once after a choice or a lost connection, else only now and then.
+ * @param {Scene} scene
+ */
+function speak(scene) {
+  const lost = live.lostSince !== null;
+  const subject = JSON.stringify([scene.picture?.question, scene.limit, lost, !scene.marks.length]);
+  if (subject !== spoken.subject || performance.now() - spoken.atMs > SPEAK_MS) {
+    const text = lost ? connection(scene, live)[1] : `${nameOf(scene.quantity.name)}: ${sentence(scene)}`;
+    spoken = { text, subject, atMs: performance.now() };
+  }
+  return spoken.text;
+}
+
+/** Put the focus on a station's panel when it has opened, and back on its line in the list when it has closed. */
+function moveFocus() {
+  if (openStation === choices.station || !screens.station) return;
+  const buttons = [...document.querySelectorAll("button")].filter((button) => button.closest(".details"));
+  const line = buttons.find(({ value }) => value === openStation) ?? buttons[0];
+  (choices.station === null ? line : document.querySelector("h3"))?.focus();
+  openStation = choices.station;
+}
+
+addEventListener("popstate", () => {
+  choices = readChoices(about);
+  if (choices.area) map.frame(choices.area);
+  applyChoices();
+});
+addEventListener("keydown", ({ key }) => key === "Escape" && choose({ station: null }));
+setInterval(draw, REDRAW_MS);
+
+document.documentElement.classList.toggle("wall", choices.wall);
+mapElement.inert = choices.wall;
+if (choices.wall) import("./wall.js").then(({ rotate }) => rotate(about.quantities, choices, live, choose));
+ready = true;
+applyChoices();
+map.frame(choices.area);

@@ -1,0 +1,226 @@
+// The map. The only file that knows Leaflet, which takes strings for HTML: it is given elements, never text.
+import { fetchPatiently } from "./fetching.js";
+import { classOf, covers } from "./judging.js";
+import { rounded, say, timeText } from "./words.js";
+/** @import { About, Area, Mark, Scene } from "./types" */
+
+const L = window.L;
+/** Of more stations in view, the worst so many are drawn. */
+export const MARKS_MAX = 400;
+/** Up to so many marks are pushed apart where they would hide each other. */
+const SPREAD_MAX = 100;
+const FEATURE_KINDS = ["land", "around", "water", "river", "park", "road", "street"];
+
+export class CityMap {
+  /** The members `city` and `credit` of the outline's file. */
+  outline = { name: "", credit: "" };
+  /** Whether there are more stations in view than marks. */
+  crowded = false;
+
+  /** @type {Map<string, { marker: L.Marker, disc: HTMLElement }>} */
+  #drawn = new Map();
+  /** @type {L.LatLngBounds | null} All stations seen so far. */
+  #extent = null;
+  /** Whether the view still fits itself to the stations; it stops when the visitor moves it. */
+  #automatic = true;
+  #fitting = false;
+  #hasOutline = false;
+  #layout = "";
+  #map;
+  #about;
+  #on;
+
+  /**
+   * @param {HTMLElement} element
+   * @param {About} about
+   * @param {{ moved: () => void, picked: (station: string) => void, redraw: () => void }} on
+   */
+  constructor(element, about, on) {
+    this.#about = about;
+    this.#on = on;
+    const animated = !matchMedia("(prefers-reduced-motion: reduce)").matches;
+    const map = (this.#map = L.map(element, {
+      attributionControl: false,
+      zoomControl: false,
+      trackResize: false,
+      zoomSnap: 0.1,
+      minZoom: 1,
+      maxZoom: 18,
+      zoomAnimation: animated,
+      inertia: animated,
+      renderer: L.svg({ padding: 1 }),
+    }).setView([30, 0], 2));
+    L.control.zoom({ position: "topright", zoomInTitle: say("zoom.in"), zoomOutTitle: say("zoom.out") }).addTo(map);
+    map.getPane("mapPane")?.setAttribute("aria-hidden", "true"); // the list says the same
+    if (about.tiles) L.tileLayer(about.tiles).addTo(map);
+    map.on("moveend", () => {
+      if (this.#fitting) return;
+      this.#automatic = false;
+      on.moved();
+    });
+    new ResizeObserver(() => {
+      this.#fit(this.#automatic ? this.#extent : null);
+      on.redraw();
+    }).observe(element);
+    this.#loadOutline([]);
+  }
+
+  /** @returns {Area} What is in view, to about ten metres. */
+  get area() {
+    const view = this.#map.getBounds();
+    /** @type {(degrees: number, most: number) => number} */
+    const edge = (degrees, most) => Number(Math.max(-most, Math.min(most, degrees)).toFixed(4));
+    return [edge(view.getSouth(), 90), edge(view.getWest(), 180), edge(view.getNorth(), 90), edge(view.getEast(), 180)];
+  }
+
+  /**
+   * Bring an area into view; null for all stations.
+   * @param {Area | null} area
+   */
+  frame(area) {
+    this.#automatic = !area;
+    this.#fit(area ? L.latLngBounds([area[0], area[1]], [area[2], area[3]]) : this.#extent);
+  }
+
+  /**
+   * @param {Scene} scene
+   * @param {string | null} selected
+   */
+  draw({ picture, marks, limit }, selected) {
+    /** @type {{ name: string, place: [number, number], mark?: Mark }[]} */
+    const stations = marks.flatMap((mark) => (mark.place ? [{ name: mark.name, place: mark.place, mark }] : []));
+    for (const [name, latitude, longitude] of picture?.others ?? []) {
+      if (latitude !== null && longitude !== null && !picture?.rows.has(name)) {
+        stations.push({ name, place: [latitude, longitude] });
+      }
+    }
+    if (picture?.question.area) this.#automatic = false;
+    this.#include(stations.map(({ place }) => place));
+    const view = this.area;
+    const inView = stations.length > MARKS_MAX ? stations.filter(({ place }) => covers(view, ...place)) : stations;
+    this.crowded = inView[MARKS_MAX]?.mark !== undefined;
+    // Where marks overlap, the worst are on top. Where they do not, they lie below, or their glow would tint the others.
+    const dense = this.#map.getContainer().classList.toggle("dense", inView.length > SPREAD_MAX);
+
+    const unused = new Set(this.#drawn.keys());
+    for (const { name, place, mark } of inView.slice(0, MARKS_MAX)) {
+      unused.delete(name);
+      const { marker, disc } = this.#drawn.get(name) ?? this.#add(name, place);
+      if (!marker.getLatLng().equals(place)) marker.setLatLng(place);
+      marker.setZIndexOffset(1000 * (name === selected ? 9 : mark ? 4 + (dense ? 1 : -1) * (mark.level ?? 0) : 0));
+      disc.className = `disc ${mark ? classOf(mark) : "other"}${name === selected ? " selected" : ""}`;
+      disc.textContent = mark ? rounded(mark.value, limit?.value) : "";
+      disc.title = mark ? timeText(mark.time, "short") : say("not-measured");
+      disc.dataset.time = String(mark?.time ?? "");
+    }
+    for (const name of unused) {
+      this.#drawn.get(name)?.marker.remove();
+      this.#drawn.delete(name);
+    }
+    this.#spread();
+  }
+
+  /**
+   * @param {string} name
+   * @param {[number, number]} place
+   */
+  #add(name, place) {
+    const disc = document.createElement("span");
+    disc.dataset.station = name;
+    const marker = this.#pin(disc, place, "markerPane").on("click", () => this.#on.picked(name));
+    this.#drawn.set(name, { marker, disc });
+    return { marker, disc };
+  }
+
+  /**
+   * @param {HTMLElement} element
+   * @param {L.LatLngExpression} place
+   * @param {string} pane
+   */
+  #pin(element, place, pane) {
+    const icon = L.divIcon({ html: element, className: "pin", iconSize: [0, 0] });
+    return L.marker(place, { icon, pane, keyboard: false, interactive: pane === "markerPane" }).addTo(this.#map);
+  }
+
+  /** Push marks that overlap apart, each by at most its own width. */
+  #spread() {
+    const width = 2.45 * parseFloat(getComputedStyle(this.#map.getContainer()).fontSize);
+    const drawn = [...this.#drawn.values()];
+    const homes = drawn.map(({ marker }) => this.#map.project(marker.getLatLng()));
+    if (this.#layout === (this.#layout = `${width} ${homes}`)) return;
+    // Slightly off, so that stations at the very same place have a direction to part in.
+    const points = homes.map((home, index) => home.add([Math.cos(index) / 10, Math.sin(index) / 10]));
+    for (let round = 0; round < 20 && points.length <= SPREAD_MAX; round++) {
+      for (let a = 0; a < points.length; a++) {
+        for (let b = 0; b < a; b++) {
+          const distance = points[a].distanceTo(points[b]);
+          if (distance >= width || !distance) continue;
+          const push = points[a].subtract(points[b]).multiplyBy((width - distance) / distance / 2);
+          [points[a], points[b]] = [points[a].add(push), points[b].subtract(push)];
+        }
+      }
+    }
+    drawn.forEach(({ disc }, index) => {
+      const share = Math.min(1, width / points[index].distanceTo(homes[index]));
+      const { x, y } = points[index].subtract(homes[index]).multiplyBy(share).round();
+      disc.style.translate = `${x}px ${y}px`;
+    });
+  }
+
+  /**
+   * Widen the extent to these places. It never shrinks, so that the map stands still when the pollutant changes.
+   * @param {[number, number][]} places
+   */
+  #include(places) {
+    if (places.every((place) => this.#extent?.contains(place))) return;
+    this.#extent = this.#extent?.extend(L.latLngBounds(places)) ?? L.latLngBounds(places);
+    if (this.#automatic) this.#fit(this.#extent);
+    this.#loadOutline(places);
+  }
+
+  /**
+   * Adapt to the element's size, and show these bounds if there are any.
+   * @param {L.LatLngBounds | null} bounds
+   */
+  #fit(bounds) {
+    this.#fitting = true;
+    const { x, y } = this.#map.invalidateSize({ animate: false }).getSize();
+    /** @type {L.FitBoundsOptions} */
+    const roomy = { paddingTopLeft: [0.08 * x, 0.1 * y], paddingBottomRight: [0.08 * x, 0.16 * y], maxZoom: 16 };
+    if (bounds && x && y) this.#map.fitBounds(bounds, { animate: false, ...(this.#automatic ? roomy : {}) });
+    this.#fitting = false;
+  }
+
+  /**
+   * Draw the configured outline, or the one in which all these places lie.
+   * @param {[number, number][]} places
+   */
+  async #loadOutline(places) {
+    /** @param {number[]} bbox */
+    const holdsAll = ([west, south, east, north]) =>
+      places.length && places.every((place) => covers([south, west, north, east], ...place));
+    const chosen = this.#about.outlines.find(({ bbox }) => !bbox || holdsAll(bbox));
+    if (!chosen || this.#hasOutline) return;
+    this.#hasOutline = true;
+    const outline = await fetchPatiently(new URL(`../${chosen.url}`, import.meta.url));
+    const layer = L.geoJSON(outline, {
+      interactive: false,
+      style: (feature) => {
+        const plain = this.#about.tiles || feature?.geometry.type.includes("Line") ? "border" : "land";
+        return { className: FEATURE_KINDS.find((kind) => kind === feature?.properties?.kind) ?? plain };
+      },
+      pointToLayer: (feature, place) => {
+        const label = document.createElement("span");
+        label.className = "place";
+        label.dataset.name = feature.properties?.name ?? "";
+        return this.#pin(label, place, "shadowPane");
+      },
+    }).addTo(this.#map);
+    this.outline = { name: outline.city ?? "", credit: outline.credit ?? "" };
+    if (this.#automatic && !this.#extent) {
+      const box = outline.bbox;
+      this.#fit(box?.length === 4 ? L.latLngBounds([box[1], box[0]], [box[3], box[2]]) : layer.getBounds());
+    }
+    this.#on.redraw();
+  }
+}

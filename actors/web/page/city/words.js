@@ -1,0 +1,106 @@
+// The page's words in the visitor's language, and numbers and times as that language writes them.
+import { fetchPatiently } from "./fetching.js";
+
+export const LANGUAGES = new Map([["en", "English"], ["es", "Español"]]);
+const SYMBOLS = new Map(
+  Object.entries({ no2: "NO₂", o3: "O₃", so2: "SO₂", co: "CO", no: "NO", pm10: "PM10", pm25: "PM2.5" }),
+);
+/** @type {["day" | "hour" | "minute" | "second", number][]} */
+const TIME_UNITS = [["day", 86_400], ["hour", 3600], ["minute", 60], ["second", 1]];
+
+const wishes = [new URLSearchParams(location.search).get("lang") ?? "", ...navigator.languages];
+export const language = wishes.map((wish) => wish.split("-")[0]).find((wish) => LANGUAGES.has(wish)) ?? "en";
+const locale = navigator.languages.find((wish) => new RegExp(`^${language}-[A-Z]{2}$`).test(wish)) ?? language;
+
+const NUMBER = new Intl.NumberFormat(locale, { maximumFractionDigits: 6 });
+const HUGE_NUMBER = new Intl.NumberFormat(locale, { notation: "scientific", maximumFractionDigits: 1 });
+const AGE = new Intl.RelativeTimeFormat(locale);
+/** @satisfies {Record<string, Intl.DateTimeFormatOptions>} */
+const TIME_FORMS = {
+  time: { hour: "2-digit", minute: "2-digit" },
+  day: { day: "numeric", month: "short" },
+  month: { month: "short" },
+  short: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" },
+  full: { day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit", timeZoneName: "short" },
+};
+
+/** @type {Record<string, string>} */
+let words = {};
+/** @type {Record<string, Intl.DateTimeFormat>} */
+const timeFormats = {};
+export let timeZone = "UTC";
+
+/**
+ * Load the words of the visitor's language.
+ * @param {string} zone in which times are written
+ */
+export async function loadWords(zone) {
+  timeZone = zone;
+  document.documentElement.lang = language;
+  words = await fetchPatiently(new URL(`../words/${language}.json`, import.meta.url));
+}
+
+/**
+ * Return a text with its {placeholders} filled. Where `count` is 0 or 1, the text `KEY.0` or `KEY.1` is preferred.
+ * @param {string} key
+ * @param {Record<string, string | number>} [values]
+ */
+export function say(key, values = {}) {
+  return (words[`${key}.${values.count}`] ?? words[key]).replace(/\{(\w+)\}/g, (_, name) => {
+    const value = values[name];
+    return typeof value === "number" ? NUMBER.format(value) : value;
+  });
+}
+
+/** @param {string} quantity */
+export const symbolOf = (quantity) => SYMBOLS.get(quantity) ?? quantity;
+
+/** @param {string} quantity */
+export const nameOf = (quantity) => words[`quantity.${quantity}`] ?? quantity;
+
+/** @param {number} value */
+export const exact = (value) => (Math.abs(value) < 1e7 ? NUMBER : HUGE_NUMBER).format(value);
+
+/**
+ * Return a value with few digits, but with enough to show on which side of a limit it lies.
+ * @param {number | null} value
+ * @param {number} [limit]
+ */
+export function rounded(value, limit = Infinity) {
+  if (value === null) return "–";
+  let digits = Math.abs(value) >= 10 ? 0 : Math.abs(value) >= 1 ? 1 : Math.abs(value) >= 0.1 ? 2 : 3;
+  while (digits < 6 && Number(value.toFixed(digits)) > limit !== value > limit) digits += 1;
+  return exact(Number(value.toFixed(digits)));
+}
+
+/**
+ * @param {number} time seconds since 1970
+ * @param {keyof typeof TIME_FORMS} form
+ */
+export function timeText(time, form) {
+  timeFormats[form] ??= new Intl.DateTimeFormat(locale, { ...TIME_FORMS[form], timeZone });
+  return timeFormats[form].format(1000 * time);
+}
+
+/**
+ * Return "3 hours ago".
+ * @param {number} seconds
+ */
+export function ageText(seconds) {
+  const [unit, size] = unitFor(seconds);
+  return AGE.format(-Math.round(seconds / size), unit);
+}
+
+/**
+ * Return "1 hour".
+ * @param {number} seconds
+ */
+export function durationText(seconds) {
+  const [unit, size] = unitFor(seconds);
+  return Math.round(seconds / size).toLocaleString(locale, { style: "unit", unit, unitDisplay: "long" });
+}
+
+/** @param {number} seconds */
+function unitFor(seconds) {
+  return TIME_UNITS.find(([, size]) => Math.abs(seconds) >= 0.8 * size) ?? TIME_UNITS[3];
+}

@@ -1,0 +1,107 @@
+"""The visitors' WebSockets (`GET /live`): carries questions to the portal and its frames to the browsers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from actors.web.feed import Feed, Recent
+from actors.web.guard import visitor_address
+from actors.web.site import Site
+from cluster.errors import RefusedError
+from cluster.portal.viewers import Portal, Viewer
+
+MESSAGE_BYTES = 4096
+SEND_BUFFER_BYTES = 32 << 10
+"""Of each socket. By default the kernel would keep minutes of old frames for a browser that does not read."""
+GATHER_S = 0.02
+"""Readings come in bursts. A frame is made this long after the first of them."""
+REST_S = 0.23
+"""The pause after sending to all viewers, for at most four frames a second."""
+STATUS_S = 10
+"""The status changes at least this often, by which browsers know that their connection lives."""
+PING_S = 30.0
+CLOSE_S = 2.0
+CLOSE_REASON_BYTES = 123
+"""The most that RFC 6455 allows."""
+
+
+class VisitorSockets:
+    """Serves the portal's viewers while `run` runs."""
+
+    def __init__(self, site: Site, portal: Portal, recent: Recent) -> None:
+        self._site = site
+        self._portal = portal
+        self._changed = asyncio.Event()
+        self._feed = Feed(site, portal, recent, self._changed.set)
+        self._due: dict[Viewer, asyncio.Event] = {}
+
+    async def run(self) -> None:
+        """Keep the pictures up to date and wake the viewers who are due a frame, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._feed.run())
+            while True:
+                self._changed.clear()
+                now_s = int(time.time()) // STATUS_S * STATUS_S
+                self._portal.set_status({"cluster": self._feed.state, "now": now_s, "demo": self._site.demo})
+                self._feed.follow_pictures()
+                due = self._portal.refresh(_now_ms())
+                for viewer in due:
+                    self._due[viewer].set()
+                await asyncio.sleep(REST_S if due else 0)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(1):
+                        await self._changed.wait()
+                await asyncio.sleep(GATHER_S)
+
+    async def serve(self, request: web.Request) -> web.WebSocketResponse:
+        """Answer `GET /live`. A viewer that is refused finds the reason in the closing frame."""
+        # Without compression: aiohttp would deflate the same frame once for each socket.
+        websocket = web.WebSocketResponse(
+            compress=False, max_msg_size=MESSAGE_BYTES, heartbeat=PING_S, writer_limit=SEND_BUFFER_BYTES
+        )
+        await websocket.prepare(request)
+        transport = request.transport
+        if transport is None:
+            return websocket
+        try:
+            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+            await self._converse(websocket, self._portal.join(visitor_address(request, self._site.config.web)))
+        except RefusedError as error:
+            reason = str(error).encode()[:CLOSE_REASON_BYTES].decode(errors="ignore").encode()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason), CLOSE_S)
+        finally:
+            # A plain close waits for ever until a browser that does not read has taken what is buffered.
+            asyncio.get_running_loop().call_later(CLOSE_S, transport.abort)
+        return websocket
+
+    async def _converse(self, websocket: web.WebSocketResponse, viewer: Viewer) -> None:
+        due = self._due[viewer] = asyncio.Event()
+        writer = asyncio.create_task(self._write(websocket, viewer, due))
+        try:
+            async for message in websocket:
+                if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
+                    self._portal.ask(viewer, message.data, _now_ms())
+                    self._feed.follow_pictures()
+                    due.set()
+        finally:
+            writer.cancel()
+            del self._due[viewer]
+            self._portal.leave(viewer)
+
+    async def _write(self, websocket: web.WebSocketResponse, viewer: Viewer, due: asyncio.Event) -> None:
+        with contextlib.suppress(ConnectionError):
+            while True:
+                for frame in self._portal.frames_for(viewer):
+                    await websocket.send_frame(frame, WSMsgType.TEXT)
+                await due.wait()
+                due.clear()
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

@@ -1,0 +1,65 @@
+"""Takes the manual's screenshots from a running `kittiwake demo`.
+
+python -m tests.web.screenshots [--data MADRID] [--folder FOLDER] [--all]
+"""
+
+import argparse
+import asyncio
+import io
+from pathlib import Path
+
+from PIL import Image
+
+from tests.web.browser import chromium, opened
+from tests.web.demo import staying_demo
+
+FOLDER = Path(__file__).parents[2] / "actors" / "web" / "screenshots"
+PHONE = {"width": 390, "height": 844, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}
+FOR_THE_MANUAL = {
+    "desktop": ("?limit=50", {}),
+    "station": ("?limit=50", {"color_scheme": "dark"}),
+    "phone": ("?limit=50", {**PHONE, "locale": "es-ES"}),
+    "wall": ("?wall&limit=50", {"width": 3840, "height": 2160, "color_scheme": "dark"}),
+}
+BLINDNESSES = ("protanopia", "deuteranopia", "tritanopia")
+FOR_REVIEW = {
+    "alarms": ("?quantity=o3&limit=40&hours=8&alarms", {}),
+    **dict.fromkeys(BLINDNESSES, ("?limit=50", {})),
+}
+KEPT_WIDTH = 1920
+RUSH_HOUR = "#map:has(.level-1):has(.level-2):has(.level-3)"
+
+
+async def take(browser, url, name, options, folder):
+    async with opened(browser, url, reduced_motion="reduce", **options) as page:
+        if name in BLINDNESSES:
+            session = await page.context.new_cdp_session(page)
+            await session.send("Emulation.setEmulatedVisionDeficiency", {"type": name})
+        if name == "station":
+            await page.locator(".row").first.click()
+            await page.get_by_text("Readings from").wait_for()
+            await page.mouse.move(0, 0)
+        await page.locator(".status.good").wait_for()
+        await page.locator(".alarms" if name == "alarms" else RUSH_HOUR).wait_for()
+        image = Image.open(io.BytesIO(await page.screenshot()))
+    image.thumbnail((KEPT_WIDTH, KEPT_WIDTH), Image.Resampling.LANCZOS)
+    image.save(folder / f"{name}.webp", quality=88)
+
+
+async def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--data", help="a folder of Madrid's files; without it, the made-up city")
+    parser.add_argument("--folder", type=Path, default=FOLDER)
+    parser.add_argument("--all", action="store_true", help="also the alarms, and three kinds of colour blindness")
+    arguments = parser.parse_args()
+    arguments.folder.mkdir(exist_ok=True)
+    data = ("--data", arguments.data) if arguments.data else ()
+    async with staying_demo("--limit", 30_000, *data) as demo, chromium() as browser:
+        await demo.said("the city goes on")
+        for name, (query, options) in (FOR_THE_MANUAL | (FOR_REVIEW if arguments.all else {})).items():
+            await take(browser, await demo.url() + query, name, options, arguments.folder)
+        print(demo.output)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
