@@ -48,6 +48,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("pub", "publish", "Publish a reading, or JSON lines from stdin."),
         CommandEntry("sub", "subscribe", "Print what matches, as JSON lines."),
         CommandEntry("replay", "replay", "Publish readings from a file or folder."),
+        CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
     ),
     "Ask": (
         CommandEntry("check", "check", "Check a filter, and try it on a file."),

@@ -177,6 +177,40 @@ class Admin:
         arguments = {"document": document, "failed": failed}
         return await self._request("users", {name: value for name, value in arguments.items() if value is not None})
 
+    async def conditions(self) -> list[Document]:
+        """Return the defined conditions and shared rules, by name.
+
+        Each has the fields of `DefinedCondition`, what it `receives`, and its `connection_point` (None without one).
+        """
+        found: list[Document] = (await self._request("conditions", {}))["conditions"]
+        return found
+
+    async def define(self, name: str, text: str, *, of: str | Sequence[str] = (), replace: bool = False) -> Document:
+        """Define a condition that sees all readings, as `Client.define` does; return it when it runs.
+
+        text: a filter, with a rule behind `then`.
+        """
+        action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
+        found = await self._change_condition({"action": action, "name": name, "text": text, "of": sources})
+        if found is None or found["state"] != "running":
+            raise KittiwakeError(f"{name} does not run: {'it was removed' if found is None else found['reason']}")
+        return found
+
+    async def undefine(self, name: str) -> None:
+        """Remove a condition with its state and its valid results. Raises KittiwakeError if there is none."""
+        await self._change_condition({"action": "remove", "name": name})
+
+    async def _change_condition(self, arguments: Document) -> Document | None:
+        """Ask for a change, and wait until it is in force; return the condition as it is then."""
+        answer = await self._request("conditions", arguments)
+        version = answer["version"]
+        while True:
+            found = next((one for one in answer["conditions"] if one["name"] == arguments["name"]), None)
+            if answer["in_force"] >= version and (found is None or found["state"] != "starting"):
+                return found
+            await asyncio.sleep(POLL_S)
+            answer = await self._request("conditions", {})
+
     async def wait(self, number: int, timeout_s: float | None = None) -> Document:
         """Return the operation when it has ended. If a later one took over from it, that one is waited for and
         returned."""

@@ -19,11 +19,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar, get_args, ge
 import msgspec
 from msgspec import Meta
 
-from cluster.errors import ConfigError
-from cluster.language.limits import DEFAULT_LIMITS
+from cluster.errors import ConfigError, FilterError, RefusedError
+from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.loopback import is_loopback as is_loopback
 
 if TYPE_CHECKING:
+    from cluster.messages import Definition
     from cluster.yaml_lines import Lines
 
 Count = Annotated[int, Meta(ge=1, le=2047)]
@@ -314,6 +315,8 @@ class FoldingSettings(Settings, frozen=True):
     forget_s: A key of which nothing has come for so long is forgotten.
     grace_ms: What is due by the clock is told so much later, so that readings that are underway still count; null takes
         2 seconds, or 0.5 more than `timing.role_lost_ms` if that is longer.
+    conditions: Defined conditions and shared rules of the whole cluster; each is a durable session.
+    shared_lease_s: A shared rule ends about so long after its last subscription.
     """
 
     keys: Positive = 10_000
@@ -323,6 +326,19 @@ class FoldingSettings(Settings, frozen=True):
     parts: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
     forget_s: Annotated[int, Meta(ge=1, le=366 * 86_400)] = 7 * 86_400
     grace_ms: Annotated[int, Meta(ge=1, le=600_000)] | None = None
+    conditions: Annotated[int, Meta(ge=0, le=1000)] = 500
+    shared_lease_s: Positive = 3600
+
+
+class ChainedCondition(Settings, frozen=True):
+    """A condition that takes the results of others.
+
+    filter: The filter, with a rule behind `then`.
+    of: The names of the others.
+    """
+
+    filter: str
+    of: str | list[str] = []
 
 
 class ValidSettings(Settings, frozen=True):
@@ -514,6 +530,8 @@ class Config(Settings, frozen=True):
         `kittiwake scale`.
     users: A file with the users and what each may do, relative to the configuration's folder; `kittiwake user` writes
         it. null takes `users.yaml` in the data directory; without that file everybody may do everything.
+    conditions: Rules that the cluster runs, and whose results it publishes: `NAME: FILTER then RULE`, or `NAME: {of:
+        OTHER, filter: FILTER then RULE}`.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -535,6 +553,21 @@ class Config(Settings, frozen=True):
     mqtt: MqttSettings = MqttSettings()
     folding: FoldingSettings = FoldingSettings()
     web: WebSettings = WebSettings()
+    conditions: dict[str, str | ChainedCondition] = {}
+
+    @property
+    def filter_limits(self) -> FilterLimits:
+        """The limits of a subscription's filter."""
+        return FilterLimits(**msgspec.structs.asdict(self.filters), name_bytes=self.client_limits.name_bytes)
+
+    def definition(self, name: str) -> Definition:
+        """Return one of the `conditions`, checked. Raises FilterError, RefusedError."""
+        from cluster.conditions.definition import read_definition  # most commands never load the language
+
+        given = self.conditions[name]
+        text, of = (given, []) if isinstance(given, str) else (given.filter, given.of)
+        definition = read_definition(name, text, [of] if isinstance(of, str) else of, self.filter_limits)
+        return msgspec.structs.replace(definition, kind="configured")
 
     @property
     def directory(self) -> Path:
@@ -565,9 +598,17 @@ def config_from(
     if other is not None:
         key, text = other
         raise ConfigError(f"{_place(source, lines, (key,))}{key}: {text}")
+    conditions = document.get("conditions") if isinstance(document, dict) else None
+    for name, given in conditions.items() if isinstance(conditions, dict) else ():
+        if not isinstance(given, str):  # one by one, as msgspec does not say under which key of a dict a mistake is
+            settings_from(given, ChainedCondition, source, lines, ("conditions", name))
     config = settings_from({} if document is None else document, Config, source, lines)
     found = [
         f"{_place(source, lines, _path_of(name))}{name}: {text}" for name, text in _contradictions(config, guarded)
+    ]
+    found += [
+        f"{_place(source, lines, ('conditions', name))}conditions.{name}: {text}"
+        for name, text in (_wrong_conditions(config) if config.conditions else ())
     ]
     if found:
         raise ConfigError("\n".join(found))
@@ -704,6 +745,27 @@ def _path_of(key: str) -> Places:
 
 def _place(source: str, lines: Lines | None, path: Places) -> str:
     return f"{source}: " if lines is None else f"{source}:{lines.line(path)}: "
+
+
+def _wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
+    """Yield the name of each configured condition that cannot run, and why."""
+    from cluster.conditions.chains import check_sources
+
+    most = config.folding.conditions
+    if len(config.conditions) > most:
+        yield list(config.conditions)[most], f"more than {most} conditions, the limit in folding.conditions"
+        return
+    known = {}
+    for name in config.conditions:
+        try:
+            known[name] = config.definition(name)
+        except (FilterError, RefusedError) as error:
+            yield name, str(error)
+    for name in known if len(known) == len(config.conditions) else ():
+        try:
+            check_sources(known[name], known)
+        except RefusedError as error:
+            yield name, str(error)
 
 
 def _contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:

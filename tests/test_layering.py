@@ -26,6 +26,7 @@ FLOORS = (
     ("wire", "yaml_lines"),
     ("language",),
     ("folding",),
+    ("conditions",),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
     ("users", "readings", "portal"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),
@@ -95,6 +96,7 @@ LIGHT_PARTS = (
     "cluster.errors",
     "cluster.wire.frames",
     "cluster.folding",
+    "cluster.conditions.definition",
     "cluster.language",
     "cluster.messages",
 )

@@ -8,6 +8,7 @@
     progress         one call of `publish_many`
     subscriber       what a Client does to subscribe
     signatures       which keywords of `subscribe` go together, for editors and type checkers
+    definer          what a Client does to define conditions
     streams          what the application reads
     notification     one notification, as the application sees it
 
@@ -59,6 +60,7 @@ from cluster.client.publisher import Acknowledge
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
 from cluster.language.queue_policy import latest_per_key
+from cluster.wire.frames import DefinedCondition
 
 __all__ = [
     "Acknowledge",
@@ -68,6 +70,7 @@ __all__ = [
     "BlockingSubscriptionGroup",
     "Client",
     "Connector",
+    "DefinedCondition",
     "FilePath",
     "Limits",
     "Notification",

@@ -30,10 +30,12 @@ from cluster.client.streams import Initial, Policy, Stream, Subscription, Subscr
 from cluster.client.tls import FilePath
 from cluster.duration import Duration, seconds_of
 from cluster.errors import ConnectionLostError
+from cluster.wire.frames import DefinedCondition
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing import Self, Unpack
 
+    from cluster.folding.keywords import AnyRuleKeywords
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -270,6 +272,26 @@ class BlockingClient:
     def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
         """Set values of `$names` for all subscriptions in one step; see `Client.set_context`."""
         self._thread.run(self._client.set_context(values, **named))
+
+    def define(
+        self,
+        name: str,
+        filter: FilterLike = "true",
+        *,
+        of: str | Iterable[str] = (),
+        replace: bool = False,
+        **rule: Unpack[AnyRuleKeywords],
+    ) -> DefinedCondition:
+        """Have the cluster run a rule and publish its results; see `Client.define`."""
+        return self._thread.run(self._client.define(name, filter, of=of, replace=replace, **rule))
+
+    def undefine(self, name: str) -> None:
+        """Remove a condition; see `Client.undefine`."""
+        self._thread.run(self._client.undefine(name))
+
+    def conditions(self) -> list[DefinedCondition]:
+        """Return the conditions and shared rules; see `Client.conditions`."""
+        return self._thread.run(self._client.conditions())
 
     def fit(self, id: int) -> Fit:
         """Return whether a subscription can match what is published; see `Client.fit`."""

@@ -36,6 +36,7 @@ from cluster.client.credentials import (
     drawn_client_id,
     from_environment,
 )
+from cluster.client.definer import DefiningClient
 from cluster.client.notices import Notices
 from cluster.client.protocol import ClientProtocol, Durable
 from cluster.client.publisher import PublishingClient
@@ -129,7 +130,7 @@ def connect(
     )
 
 
-class Client(PublishingClient, SubscribingClient):
+class Client(PublishingClient, SubscribingClient, DefiningClient):
     """One publisher and subscriber. `await` or `async with` connects it; use it in that same event loop.
 
     connectors:        tried in turn, from one attempt to the next.

@@ -45,6 +45,15 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
     return f"{text} {THEN} {written}" if written else text
 
 
+def has_shared_rule(text: str) -> bool:
+    """Tell whether the text of a subscription has a rule with the option `shared`."""
+    if "shared" not in text.lower():
+        return False
+    from cluster.folding.subscription import is_shared
+
+    return is_shared(text)
+
+
 def _document(text: str) -> dict[str, Any]:
     """Return a filter in JSON form, which was written as text."""
     try:

@@ -12,6 +12,7 @@ from cluster.errors import SessionError
 from cluster.wire.codec import decode
 from cluster.wire.content import CONTENT, Content, has_content, take_content
 from cluster.wire.frames import Facts
+from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
 _encode = msgspec.msgpack.Encoder().encode
@@ -57,6 +58,8 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
             decoded = decode(_attributes, self._payload)
             if CONTENT in decoded:
                 self._content = take_content(decoded)
+            if SCOPE_ATTRIBUTE in decoded and self._facts is None:
+                self._facts = take_facts(self._run[0], self.sequence, decoded)
             self._decoded = decoded
         return decoded
 
@@ -110,7 +113,15 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     @property
     def payload(self) -> bytes:
         """The attributes as they came: one msgpack map. What an MQTT client has sent is in `content`."""
-        return _encode(self.attributes) if has_content(self._payload) else self._payload
+        hides_some = has_content(self._payload) or self._run[0].startswith(PUBLISHER_PREFIX)
+        return _encode(self.attributes) if hides_some else self._payload
+
+    @property
+    def _told(self) -> Facts | None:
+        """What the subscription's rule says of it, or else the condition that has published it."""
+        if self._facts is None and self._run[0].startswith(PUBLISHER_PREFIX):
+            self.attributes  # noqa: B018  decodes both
+        return self._facts
 
     @property
     def what(self) -> str:
@@ -120,12 +131,12 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         "full": a key beyond the limit was not taken; "restarted": the rule has forgotten everything, as its connection
         was lost or has moved, and begins with this.
         """
-        return "reading" if self._facts is None else self._facts.what
+        return "reading" if self._told is None else self._told.what
 
     @property
     def per(self) -> Value | tuple[Value, ...]:
         """Whom it is about, as `per` says: a station, or a tuple of several values; None without `per`."""
-        key = None if self._facts is None else self._facts.key
+        key = None if self._told is None else self._told.key
         if key is None:
             return None
         return key[0] if len(key) == 1 else tuple(key)
@@ -133,27 +144,27 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     @property
     def at(self) -> float:
         """When it became true, which may be later than `time`: seconds since 1970-01-01 UTC."""
-        return self.time if self._facts is None else self._facts.at_us / 1e6
+        return self.time if self._told is None else self._told.at_us / 1e6
 
     @property
     def since(self) -> float | None:
         """Since when that was so which began ("entered"), has ended ("left"), or is missed ("silent")."""
-        return self._facts.since_us / 1e6 if self._facts is not None and self._facts.since_us else None
+        return self._told.since_us / 1e6 if self._told is not None and self._told.since_us else None
 
     @property
     def rank(self) -> int | None:
         """Its place in a `top`, from 1."""
-        return self._facts.rank or None if self._facts is not None else None
+        return self._told.rank or None if self._told is not None else None
 
     @property
     def number(self) -> int:
         """What a rule tells is numbered 1, 2, 3 ...; a gap shows that something was dropped. 0 without a rule."""
-        return 0 if self._facts is None else self._facts.number
+        return 0 if self._told is None else self._told.number
 
     @property
     def late(self) -> bool:
         """Whether the reading came so late that the rule had dealt with its time already."""
-        return self._facts is not None and self._facts.late
+        return self._told is not None and self._told.late
 
     async def ack(self, *, upto: bool = False) -> None:
         """Acknowledge: the durable session need not bring this again; with `upto`, nor anything up to its position.
@@ -176,7 +187,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         return self._positions
 
     def __repr__(self) -> str:
-        if self._facts is not None:
+        if self._told is not None:
             return (
                 f"Notification(what={self.what!r}, per={self.per!r}, at={self.at!r}, number={self.number}, "
                 f"subscription_ids={self.subscription_ids}, attributes={self.attributes!r})"

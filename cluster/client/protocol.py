@@ -45,6 +45,7 @@ from cluster.wire.frames import (
     Acknowledged,
     Bye,
     Consumed,
+    Defined,
     Done,
     Dropped,
     Goodbye,
@@ -149,7 +150,9 @@ class ClientProtocol:
         self._silent_ticks = 0
         window = self.delivery.connecting()
         self._greeted = None
-        hello = Hello(VERSION, self._asked_id, self.instance, window, user=user, password=password, folds=True)
+        hello = Hello(
+            VERSION, self._asked_id, self.instance, window, user=user, password=password, folds=True, shared_rules=True
+        )
         if self.durable is not None:
             hello = msgspec.structs.replace(
                 hello,
@@ -277,7 +280,7 @@ class ClientProtocol:
         elif isinstance(frame, Ping):
             if self.state == "open":
                 self._output.append(_PONG)
-        elif isinstance(frame, Done | Refused | Judged):
+        elif isinstance(frame, Done | Refused | Judged | Defined):
             request = self.requests.answer(frame)
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)

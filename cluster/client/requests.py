@@ -21,12 +21,17 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from typing import Literal
 
+from msgspec.structs import replace
+
 from cluster.errors import CodecError, FilterError, KittiwakeError, PolicyError, RefusedError
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import (
     INITIAL_NONE,
     INITIAL_VALID,
+    Define,
+    Defined,
+    DefinedCondition,
     Done,
     Judge,
     Judged,
@@ -48,7 +53,17 @@ NO_NUMBER = -1
 
 ContextValue = bool | int | float | str
 Kind = Literal[
-    "open", "update", "close", "restore", "unpublish", "set aside", "judge", "tell again", "context", "restore context"
+    "open",
+    "update",
+    "close",
+    "restore",
+    "unpublish",
+    "set aside",
+    "judge",
+    "tell again",
+    "context",
+    "restore context",
+    "define",
 ]
 
 
@@ -60,6 +75,7 @@ class Request:
     error:   set when the broker refused it.
     lost:    the client ended before it was answered.
     repeated: it was sent before, on this connection or an earlier one.
+    define:  what is asked about conditions; conditions: the answer to it.
     judged:  the answer to a question about a subscription.
     settled: called with the request, by the shell and not by this machine, once it is answered or lost.
     """
@@ -67,7 +83,7 @@ class Request:
     __slots__ = (
         *("error", "filter", "id", "instance", "judged", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
         "repeated",
-        *("sequence", "settled", "values"),
+        *("conditions", "define", "sequence", "settled", "values"),
     )
 
     def __init__(
@@ -90,6 +106,8 @@ class Request:
         self.key = ""
         self.values: dict[str, ContextValue | None] = {}
         self.numbers = self.kept = b""
+        self.define: Define | None = None
+        self.conditions: list[DefinedCondition] = []
         self.judged: Judged | None = None
         self.error: KittiwakeError | None = None
         self.lost = self.repeated = False
@@ -216,6 +234,16 @@ class Requests:
         """Ask whether a subscription can match readings such as were published lately."""
         return self._request("judge", number, "", "", settled)
 
+    def define(self, frame: Define, settled: Callable[[Request], None]) -> Request:
+        """Ask for a condition to be defined or removed, or for their list."""
+        request = Request(self._next_id, "define", NO_NUMBER, "", "", settled)
+        request.define = replace(frame, request=request.id)
+        self._next_id += 1
+        self._pending[request.id] = request
+        if self._connected and not self._waiting:
+            self._send(request)
+        return request
+
     def tell_again(self, number: int, settled: Callable[[Request], None]) -> Request:
         """Ask for what holds now by a subscription's rule."""
         return self._request("tell again", number, "", "", settled)
@@ -280,7 +308,7 @@ class Requests:
         self._restoring.clear()
         self._to_restore.clear()
 
-    def answer(self, frame: Done | Refused | Judged) -> Request:
+    def answer(self, frame: Done | Refused | Judged | Defined) -> Request:
         """Take an answer and return the request that it settles.
 
         Raises: CodecError for a request that was not made.
@@ -296,9 +324,11 @@ class Requests:
             if isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
-        if request.kind == "judge":
+        if request.kind in ("judge", "define"):
             if isinstance(frame, Judged):
                 request.judged = frame
+            elif isinstance(frame, Defined):
+                request.conditions = frame.conditions
             elif isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
@@ -378,6 +408,8 @@ class Requests:
             self._output.append(encode_frame(Unsubscribe(request.id, request.number)))
         elif request.kind == "unpublish":
             self._output.append(encode_frame(Unpublish(request.id, request.instance, request.sequence, request.key)))
+        elif request.define is not None:
+            self._output.append(encode_frame(request.define))
         elif request.kind == "judge":
             self._output.append(encode_frame(Judge(request.id, request.number)))
         elif request.kind == "tell again":

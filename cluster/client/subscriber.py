@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from cluster.client.attributes import Value
 from cluster.client.base import ClientBase
-from cluster.client.filters import filter_text, has_names
+from cluster.client.filters import filter_text, has_names, has_shared_rule
 from cluster.client.inbox import Inbox
 from cluster.client.protocol import ClientProtocol
 from cluster.client.requests import Request
@@ -77,6 +77,8 @@ class SubscribingClient(ClientBase):
                 every=     once in each period what came: latest, urgent
                 only=      what differs from what was told before, for instance: per
                 show=      means, sums, counts: within, every, per
+                With shared=True all subscribers of this filter and rule share one state, and get its present results
+                first; see `cluster/conditions/README.md`.
                 It is not for durable sessions. A lost connection ends its state: then comes a notification whose `what`
                 is "restarted".
         Of a durable session, a subscription in `held` with this filter and policy is taken up in place of a new one; it
@@ -242,8 +244,9 @@ class SubscribingClient(ClientBase):
                     taken_up.append(known)
                     numbers.append(known)
                     continue
-                request = protocol.requests.open(text, policy, settled, valid=valid)
-                protocol.delivery.open(request.number, stream._inbox, valid=valid)
+                wants_valid = valid or has_shared_rule(text)  # the valid results of a shared rule are its present state
+                request = protocol.requests.open(text, policy, settled, valid=wants_valid)
+                protocol.delivery.open(request.number, stream._inbox, valid=wants_valid)
                 if has_names(text):
                     protocol.delivery.follow_context(request.number)
                 opened.append(request)

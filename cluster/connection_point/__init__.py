@@ -61,6 +61,7 @@
     fold_resumption        how it goes on after a crash or a move
     fold_moves             its state follows a client that moves, in a session that is not durable
     session_rules          what such a session keeps for that
+    conditions/            defined conditions and shared rules: requests, those that run here, who gets their results
     filter_judge           whether a subscription can match what is published
     why                    what is known of one notification, for an operator who asks
     client_list            which clients there are and how they keep up, for an operator who asks

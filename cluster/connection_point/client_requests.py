@@ -8,6 +8,7 @@ from cluster.connection_point.subscription_intake import CHANGE_US
 from cluster.messages import CloseClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
+from cluster.wire.results import KEY_PREFIX
 
 PUBLISH_US = 20
 PERMIT_US = 6
@@ -40,9 +41,17 @@ class ClientRequests:
             if session is None or isinstance(frame, frames.Unsubscribe):
                 return False
             text = frame.filter
-            return parts.filter_work.must_wait(connection, text) or parts.filter_parsing.must_wait(session, text)
+            return (
+                parts.filter_work.must_wait(connection, text)
+                or parts.filter_parsing.must_wait(session, text)
+                or parts.condition_requests.awaits_shared(connection, session, frame)
+            )
         if isinstance(frame, frames.SetContext) and connection.session is not None:
             return self._shared.recovering or parts.contexts.is_full(connection.session)
+        if isinstance(frame, frames.Define):
+            return parts.condition_requests.is_asking(connection) or parts.filter_work.must_wait(
+                connection, frame.filter
+            )
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Unpublish):
@@ -84,6 +93,8 @@ class ClientRequests:
                 if count > before:
                     session.stalled_ms = None
                 self._shared.touched[session.key & SESSION_MASK] = session
+            case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):
+                connection.allowance -= CHANGE_US
             case frames.Subscribe():
                 cost = parts.subscription_intake.subscribe(session, frame)
                 connection.allowance -= cost
@@ -91,6 +102,8 @@ class ClientRequests:
             case frames.Unsubscribe():
                 connection.allowance -= CHANGE_US
                 parts.subscription_intake.unsubscribe(session, frame)
+            case frames.Unpublish(_, _, _, key) if key.startswith(KEY_PREFIX):
+                raise Refusal("malformed", "a replacing key that belongs to a condition")
             case frames.Unpublish(request, _, _, key) if key:
                 connection.allowance -= CHANGE_US
                 permission = session.permission
@@ -101,6 +114,8 @@ class ClientRequests:
                 parts.validity.unpublish(connection.number, request, session.client_id, instance, sequence)
             case frames.SetContext():
                 connection.allowance -= parts.contexts.set_context(session, frame)
+            case frames.Define():
+                parts.condition_requests.define(connection, session, frame)
             case frames.Judge():
                 connection.allowance -= parts.filter_judge.judge(session, frame)
             case frames.TellAgain():

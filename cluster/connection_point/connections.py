@@ -18,6 +18,7 @@ from cluster.connection_point.shared import Shared
 from cluster.connection_point.sweep import PASS_MS, Sweep
 from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
 from cluster.messages.ids import SESSION_MASK
+from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye
@@ -73,6 +74,14 @@ class Connections:
         )
         self._shared.connections[number] = self._waiting[number] = connection
         self._shared.counters["connections"] = len(self._shared.connections)
+
+    def open_inside(self, number: int, permission: Permission) -> Connection:
+        """Return a new connection without a socket, for a client inside the connection point. No limit refuses it."""
+        now_ms = self._shared.now_ms
+        connection = Connection(number, FrameReader(0), now_ms, now_ms, permission=permission, checked_ms=now_ms)
+        self._shared.connections[number] = connection
+        self._shared.counters["connections"] = len(self._shared.connections)
+        return connection
 
     def handshake_failed(self, address: str, reason: str) -> None:
         """Take note of a connection that has ended before there was TLS on it."""
@@ -151,7 +160,7 @@ class Connections:
     def logged_in(self, connection: Connection) -> None:
         """Take note that the client has logged in."""
         connection.reader.limit = self._shared.limits.frame_bytes
-        del self._waiting[connection.number]
+        self._waiting.pop(connection.number, None)
 
     # Time ---------------------------------------------------------------------------------------------------------
 

@@ -72,6 +72,12 @@ class FilterParsing:
         known, parsed = self._next.pop(session.connection, (None, None))
         return parsed if parsed is not None and known == task else task.run()
 
+    def peek(self, session: Session, text: str) -> ParsedSubscription:
+        """Return the same as `take`, and keep it for that."""
+        parsed = self.take(session, text)
+        self._next[session.connection] = FilterTask(text, session.permission, self._limits), parsed
+        return parsed
+
     def forget(self, connection: int) -> None:
         """Drop what was parsed for a connection that has ended."""
         self._next.pop(connection, None)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import msgspec
-
+from cluster.conditions.definition import shared_definition, shared_form
 from cluster.errors import FilterError
 from cluster.folding.query import Query
 from cluster.folding.subscription import read_subscription
-from cluster.language import Filter, FilterLimits, encode_normal, parse
+from cluster.language import Filter, FilterLimits, encode_normal
 from cluster.language.context import names_in
+from cluster.language.filter import read_filter
 from cluster.language.normalise import Work
+from cluster.messages import Definition
 from cluster.users.permission import Permission
 
 
@@ -22,6 +23,7 @@ class ParsedSubscription(NamedTuple):
     error:       why it is refused; then the following fields are empty.
     filter:      the text before the rule.
     normal_form: for the matchers; empty for a filter with `$names`, whose form depends on its client's context.
+    shared:      the condition that runs a shared rule. Then `filter` is the whole text, and there is no `rule`.
     """
 
     merges: int
@@ -29,6 +31,7 @@ class ParsedSubscription(NamedTuple):
     filter: str = ""
     rule: Query | None = None
     normal_form: bytes = b""
+    shared: Definition | None = None
 
 
 class FilterTask(NamedTuple):
@@ -43,6 +46,9 @@ class FilterTask(NamedTuple):
         before = Work.merges
         try:
             filter, rule = read_subscription(self.text, self.limits)
+            if rule is not None and rule.shared:
+                shared = shared_definition(self.text, self.permission.receives, self.limits)
+                return ParsedSubscription(Work.merges - before, None, self.text, None, shared_form(shared), shared)
             form = b""
             if not names_in(filter):
                 form = permitted_form(read_filter(filter, self.limits), self.permission, self.limits)
@@ -56,17 +62,3 @@ def permitted_form(filter: Filter, permission: Permission, limits: FilterLimits)
     if not permission.user and permission.unrestricted_receive:
         return encode_normal(filter.normal_form)
     return encode_normal(permission.joined(filter.tree, limits))
-
-
-def read_filter(spelling: str, limits: FilterLimits) -> Filter:
-    """Return the filter, in text form or, behind a brace, in JSON form. Raises FilterError."""
-    if not spelling.startswith("{"):
-        return parse(spelling, limits)
-    size = len(spelling.encode())
-    if size > limits.text_bytes:
-        raise FilterError(f"a filter of {size} bytes, the limit is {limits.text_bytes}", limit=limits.text_bytes)
-    try:
-        document = msgspec.json.decode(spelling)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise FilterError(f"not JSON: {error}") from error
-    return Filter.from_json(document, limits)

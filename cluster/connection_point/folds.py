@@ -170,7 +170,7 @@ class Folds:
         """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
         folded = session.folds.get(frame.number)
         if folded is None or folded.fold is None:
-            reason = f"subscription {frame.number} has no rule"
+            reason = f"subscription {frame.number} has no rule of its own"
             self._shared.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
         if not session.has_room:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import islice
 
+from cluster.connection_point.conditions.audience import addressed_valid
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal, Took
@@ -73,6 +74,7 @@ class InitialDelivery:
                 given = found if session.guard is None else session.guard.admitted_valid(found)
                 if session.context_filters is not None:
                     given = session.context_filters.admitted_valid(initial.number, given)
+                given = addressed_valid(session, initial.number, given)
                 over = initial.over
                 if initial.number in session.folds:
                     self._folds.take_valid(session, initial.number, given, last=over)
@@ -120,6 +122,7 @@ class InitialDelivery:
             for one in (*given, *passed):
                 if one.settled:
                     durable.mark((one.publisher, one.instance), one.sequence)
+            given = addressed_valid(session, initial.number, given)
             if session.guard is not None:
                 given = session.guard.admitted_valid(given)
             if session.context_filters is not None:

@@ -31,6 +31,7 @@ from cluster.users.gate import owner_of
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
+from cluster.wire.results import PUBLISHER_PREFIX
 
 
 class Login:
@@ -74,13 +75,15 @@ class Login:
             raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
         if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
             raise Refusal("client_id", "a client id has 1 to 128 bytes, all printable")
+        if hello.client_id.startswith(PUBLISHER_PREFIX):
+            raise Refusal("client_id", f"client ids that begin with {PUBLISHER_PREFIX!r} belong to defined conditions")
         if not 0 <= hello.instance < 1 << 64:
             raise Refusal("malformed", "an instance is 0 <= instance < 2**64")
         if hello.receive_window < 1:
             raise Refusal("malformed", f"a receive window of {hello.receive_window}")
         entered = self._authentication.judge(connection, hello)
         if entered is not None:
-            self._enter(connection, entered)
+            self.enter(connection, entered)
 
     def authenticated(self, event: Authenticated) -> Connection | None:
         """Take the result of a check, and log the client in if it may come in. Return its connection if it is there."""
@@ -89,13 +92,18 @@ class Login:
             return None
         connection, hello = found
         try:
-            self._enter(connection, hello)
+            self.enter(connection, hello)
         except Refusal as refusal:
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
 
-    def _enter(self, connection: Connection, hello: frames.Hello) -> None:
+    @property
+    def takes_durable(self) -> bool:
+        """Whether clients with a durable session are let in at present."""
+        return self._shared.view is not None and not self.stops and not self._client_departure.takes_none
+
+    def enter(self, connection: Connection, hello: frames.Hello) -> None:
         """Log in a client that may come in, or ask first where its session lives. Raises Refusal."""
         if self._client_departure.moving is not None:
             raise Refusal("shutdown", "this connection point is about to leave")
@@ -134,6 +142,7 @@ class Login:
         session.connection = connection.number
         session.instance = hello.instance
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
+        session.knows_shared_rules = hello.shared_rules
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)
         self._connections.logged_in(connection)

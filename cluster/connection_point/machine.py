@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
+from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.mqtt_clients import MqttClients
 from cluster.connection_point.parts import Parts
@@ -78,8 +79,11 @@ class ConnectionPoint:
             self.gauges,
         )
         self._totals = SessionTotals(parts.shared.sessions)
+        self._conditions = RunningConditions(parts, config, self._turns.take)
         self._view_changes = ViewChanges(parts)
-        self._peer_messages = PeerMessages(parts, self._turns, self._view_changes, self._retire, self._mqtt.relayed)
+        self._peer_messages = PeerMessages(
+            parts, self._turns, self._view_changes, self._conditions, self._retire, self._mqtt.relayed
+        )
         self.counters = parts.shared.counters
         self.answered = parts.shared.answered
 
@@ -120,6 +124,7 @@ class ConnectionPoint:
                 self._mqtt.full(number, False)
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
+                parts.condition_requests.ask_again()
             case LaneUp(peer):
                 self._shared.client_names.lane_up(peer, self._shared.out)
             case LaneDown(peer):
@@ -156,7 +161,7 @@ class ConnectionPoint:
         """Return what is to be done so far."""
         self.parts.forwarder.send_changes()
         out, self._shared.out = self._shared.out, []
-        return out
+        return self._conditions.intercept(out) if self._conditions.runners else out
 
     def _end_round(self) -> None:
         parts, shared = self.parts, self._shared
@@ -166,6 +171,7 @@ class ConnectionPoint:
         parts.receive_permissions.step()
         if parts.detached_publishers.underway:
             parts.detached_publishers.end_acknowledged()
+        self._conditions.step()
         self._turns.next_round()
         parts.forwarder.send_all()
         parts.session_receiver.step()
@@ -215,6 +221,8 @@ class ConnectionPoint:
         parts.filter_judge.tick()
         parts.folds.tick()
         parts.fold_moves.tick()
+        parts.condition_requests.tick()
+        self._conditions.tick()
         self._mqtt.tick(now_ms)
         self._totals.tick(now_ms - former_ms)
 
@@ -225,6 +233,7 @@ class ConnectionPoint:
         self._turns.forget(connection.number)
         parts.filter_parsing.forget(connection.number)
         parts.login.left(connection)
+        parts.condition_requests.forget(connection)
         session, connection.session = connection.session, None
         if session is None:
             return

@@ -15,6 +15,7 @@ from functools import partial
 
 import numpy as np
 
+from cluster.connection_point.conditions.audience import addressed, has_results, takes_results_only
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.queue.outbox import Chunk, Position
@@ -59,6 +60,7 @@ class NotificationIntake:
         matches = columns.unpack(columns.UINT32, message.matches)
         payloads = columns.cut(message.payload, lengths)
         names = [run[:3] for run in message.runs]
+        any_results = has_results(names)
         sessions = self._shared.sessions
         doubles = self._shared.watermarks.take([message.runs[run] for run in run_of], sequence_of)
         if doubles:
@@ -121,6 +123,8 @@ class NotificationIntake:
                 subscriptions = session.subscriptions
                 if subscriptions.closed_any and len(chunk):
                     chunk = chunk.only(subscriptions.live)
+                if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
+                    chunk = addressed(session, chunk)
                 if session.guard is not None and len(chunk):
                     chunk = session.guard.admitted(chunk)
                 if session.durable is not None and len(chunk):

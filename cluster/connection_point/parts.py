@@ -8,6 +8,7 @@ from cluster.config import Config
 from cluster.connection_point.authentication import Authentication
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
+from cluster.connection_point.conditions.requests import ConditionRequests
 from cluster.connection_point.connections import Connections
 from cluster.connection_point.context.barrier import MatcherBarrier
 from cluster.connection_point.context.switching import ContextSwitching
@@ -123,6 +124,9 @@ class Parts:
             folds,
             contexts,
             parsing,
+        )
+        self.condition_requests = ConditionRequests(
+            shared, config, self.filter_work, self.filter_parsing, receive_permissions
         )
         self.filter_judge = FilterJudge(shared)
         self.initial_delivery = InitialDelivery(shared, journal, validity, folds)

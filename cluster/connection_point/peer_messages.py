@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.connection_point.client_list import clients_listed
+from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection
 from cluster.connection_point.turns import Turns
@@ -28,6 +29,8 @@ from cluster.messages import (
     ClientSaid,
     ClientTold,
     Commit,
+    ConditionAnswer,
+    Definitions,
     Deliver,
     Drain,
     EpochEnd,
@@ -56,6 +59,7 @@ from cluster.messages import (
     Serve,
     ServeClients,
     SessionTaken,
+    StartCondition,
     Users,
     slot_of,
 )
@@ -73,6 +77,7 @@ class PeerMessages:
         parts: Parts,
         turns: Turns,
         view_changes: ViewChanges,
+        conditions: RunningConditions,
         retire: Callable[[int], None],
         forwarded: Callable[[int, AboutClient | AboutFigures], None],
     ) -> None:
@@ -80,6 +85,7 @@ class PeerMessages:
         self._shared = parts.shared
         self._turns = turns
         self._view_changes = view_changes
+        self._conditions = conditions
         self._retire = retire
         self._forwarded = forwarded
 
@@ -108,6 +114,10 @@ class PeerMessages:
                 self.go_on_reading(parts.login.home_found(message))
             case ClientBegan(client_id):
                 parts.login.forget_durable(client_id)
+            case Definitions() | StartCondition():
+                self._conditions.instructed(message)
+            case ConditionAnswer():
+                parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
             case Install():

@@ -29,6 +29,7 @@ from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
+from cluster.wire.results import KEY_PREFIX
 
 TOLD_EVERY = 64
 """A client that asks for credit is told unasked after so many publications, each client at another one: else devices
@@ -84,6 +85,8 @@ class PublicationIntake:
                 raise Refusal("malformed", "Publish.keys does not fit the publications, or they are not valid")
             if any(len(key.encode()) > KEY_BYTES for key in frame.keys):
                 raise Refusal("too_large", f"a replacing key of more than {KEY_BYTES} bytes")
+            if not session.is_condition and any(key.startswith(KEY_PREFIX) for key in frame.keys):
+                raise Refusal("malformed", "a replacing key that belongs to a condition")
         self.take(session, frame, now_us)
 
     def take(self, session: Session, frame: frames.Publish, now_us: int) -> None:

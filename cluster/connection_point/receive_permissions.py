@@ -18,19 +18,20 @@ from __future__ import annotations
 
 from collections import deque
 
-import msgspec
-
+from cluster.conditions.definition import shared_definition, shared_form
 from cluster.config import Config
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.context.filters import Filing
 from cluster.connection_point.durable_sessions import DurableSessions
-from cluster.connection_point.filter_task import permitted_form, read_filter
+from cluster.connection_point.filter_task import permitted_form
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.guard import CLOCKS_US, Guard
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
-from cluster.language import FilterLimits, encode_normal
+from cluster.folding.subscription import is_shared
+from cluster.language import encode_normal
+from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
@@ -52,6 +53,7 @@ class ReceivePermissions:
     _underway: by number, the changes that the matchers have not confirmed, each with its session and the guard that
                waits for it.
     _is_told:  whether the coordinator knows that the present users are in force here.
+    renewed_shared: a subscription with a shared rule has got a new normal form; whoever reads this clears it.
     """
 
     def __init__(
@@ -61,10 +63,11 @@ class ReceivePermissions:
         self._shared = shared
         self._changes = changes
         self._durable_sessions = durable_sessions
-        self.limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
+        self.limits = config.filter_limits
         self._waiting: deque[Session] = deque()
         self._underway: dict[int, tuple[Session, Guard | None]] = {}
         self._is_told = True
+        self.renewed_shared = False
 
     def own_form(self, session: Session, number: int) -> bytes:
         """Return the normal form of a subscription's filter without the permission, as far as the present limits let it
@@ -176,6 +179,13 @@ class ReceivePermissions:
         Where that would be too large, the matchers get the filter alone; and what they have, if the filter itself is
         beyond the limits by now. Then the guard does the rest.
         """
+        if is_shared(spelling, self.limits):
+            # Another permission has another condition, which may not run yet.
+            self.renewed_shared = True
+            try:
+                return shared_form(shared_definition(spelling, session.permission.receives, self.limits))
+            except FilterError:
+                return encode_normal(NOTHING)
         form = former
         try:
             found = read_filter(spelling, self.limits)

@@ -22,6 +22,7 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader
 from cluster.wire.frames import Bye
+from cluster.wire.results import PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
     from cluster.connection_point.folded_subscription import FoldedSubscription
@@ -244,7 +245,7 @@ class Session:
                  confirmed all its changes: then the subscriptions that Welcome names are in force.
     folds:       by number, the subscriptions that have a rule.
     rules:       what these have in common, if the session is not durable.
-    knows_folds: the client understands what rules tell.
+    knows_folds: the client understands what rules tell; knows_shared_rules: shared ones too.
     context:     the values of `$names`; changed in place, as folds and `durable` hold the same dict.
     context_filters: its filters with such names; None for a client that has never used a context.
     moved:       it has all its subscriptions at another connection point too, and waits here for what is underway.
@@ -269,6 +270,7 @@ class Session:
     folds: dict[int, FoldedSubscription] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
+    knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     context: dict[str, Scalar] = field(default_factory=dict)
     context_filters: ContextFilters | None = None
@@ -287,6 +289,11 @@ class Session:
     def folded_under(self) -> str | None:
         """What its user could receive while its rules made their state; None if it has had no rule."""
         return self.rules.receives if self.durable is None else self.durable.receives
+
+    @property
+    def is_condition(self) -> bool:
+        """Whether it is the session of a defined condition."""
+        return self.client_id.startswith(PUBLISHER_PREFIX)
 
     @property
     def is_frozen(self) -> bool:

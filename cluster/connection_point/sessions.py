@@ -93,6 +93,7 @@ class Sessions:
                 replaces=True,
                 context=session.context,
                 successor=None if session.rules.coming is None else session.key,
+                defines=True,
             ),
         )
         for held in _portions(listed, self._shared.limits.frame_bytes):

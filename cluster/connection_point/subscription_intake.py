@@ -96,6 +96,8 @@ class SubscriptionIntake:
             policy = policy_of(queue_policy, limits)
             if parsed.error is not None:
                 raise parsed.error
+            if parsed.shared is not None and not session.knows_shared_rules:
+                raise FilterError("this client is too old for shared rules")
             if rule is not None:
                 self._folds.check(session, frame.number)
             with_names = self._contexts.read(session, frame.number, filter)

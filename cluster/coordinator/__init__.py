@@ -26,6 +26,8 @@
     status_document    the cluster as a document, for `kittiwake status`
     attributes         asks a matcher for the attributes of recent publications
     questions          `why` and `clients`: asks connection points and puts their answers together
+    definitions        the list of defined conditions, and who may change it
+    conditions         hands that list to the connection points, starts conditions, ends leases
     users              hands the users to the connection points, and counts where they are in force
     requests           operators' requests and their answers
 

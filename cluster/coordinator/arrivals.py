@@ -80,6 +80,7 @@ class Arrivals:
         record.heard_ms = shared.now_ms
         record.connected = True
         if record.lets_in:
+            self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed a change
         if join.client_address:
             addresses = f"{join.client_address} {join.mqtt_address}".rstrip()

@@ -36,6 +36,7 @@ import msgspec
 from cluster.config import Config
 from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.attributes import AttributeQuestions
+from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.memory import CoordinatorMemory, Operation
@@ -60,6 +61,9 @@ from cluster.messages import (
     AskSeen,
     ClientBegan,
     ClientsMoved,
+    ConditionReport,
+    ConditionRequest,
+    DefinitionsInForce,
     Died,
     Drain,
     DurableEnded,
@@ -132,13 +136,14 @@ class Coordinator:
         leavers = self._leavers = Leavers(shared, roster)
         steps = self._steps = Steps(shared, roster, operations, newcomers, leavers, waves)
         scaling = ScaleRequests(shared, operations, waves, steps)
-        users = self._users = UserDistribution(shared, roster)
+        conditions = self._conditions = ConditionKeeper(shared, config, roster)
+        users = self._users = UserDistribution(shared, roster, conditions)
         recoveries = self._recoveries = Recoveries(shared, config, roster, questions, leavers, steps, scaling)
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
         self._watcher = SliceWatcher(shared, questions, newcomers, leavers, steps, recoveries, arrivals)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries)
-        self._requests = OperatorRequests(shared, operations, scaling, questions, users)
+        self._requests = OperatorRequests(shared, operations, scaling, questions, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
         self.metrics_address = ""
@@ -156,6 +161,7 @@ class Coordinator:
 
     def start(self) -> list[Instruction]:
         """Return the first instructions: to start the slices' processes, unless they still run."""
+        self._conditions.start()
         self._arrivals.start(cold=self._cold)
         return self._taken()
 
@@ -185,6 +191,7 @@ class Coordinator:
                 self._watcher.died(peer, reason)
             case Tick(now_ms):
                 self._watcher.tick(now_ms)
+                self._conditions.tick()
             case _:
                 pass
         return self._taken()
@@ -221,6 +228,8 @@ class Coordinator:
                 | ClientBegan()
             ):
                 self._logins.take(peer, message)
+            case ConditionRequest() | ConditionReport() | DefinitionsInForce():
+                self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
             case AskSeen() | SeenLately():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.coordinator.target import Slots
-from cluster.messages import Install, Member, Users
+from cluster.messages import Definition, Install, Member, Users
 
 
 class CoordinatorMemory(msgspec.Struct, array_like=True):
@@ -24,6 +24,7 @@ class CoordinatorMemory(msgspec.Struct, array_like=True):
     users:       who may log in and do what; version 0 for everybody. None: the cluster has started, and lets nobody in
                  before `kittiwake up` has said who the users are.
     users_version: the highest that the users have had.
+    conditions:  the defined conditions, by name. conditions_version: rises with each change of them.
     client_addresses: `host:port` of each connection point, by slot, so that its next incarnation listens there as well;
                  after a space that for MQTT, if it has one. Forgotten when the whole cluster stops, as then the
                  configuration decides.
@@ -42,6 +43,8 @@ class CoordinatorMemory(msgspec.Struct, array_like=True):
     client_addresses: dict[int, str] = {}
     users: Users | None = Users(0, b"")
     users_version: int = 0
+    conditions: dict[str, Definition] = {}
+    conditions_version: int = 0
 
 
 class Step(msgspec.Struct):

@@ -35,6 +35,7 @@ class SliceRecord:
     dead:         it died while the coordinator was still resuming, and is to be replaced after that.
     lets_in:      of a connection point: it was told to let clients in, by this coordinator or an earlier one.
     users_sent:   the version of the users that it was sent last, 0 for none; users_version: the one that holds there.
+    conditions_sent, conditions_version: the same for the list of conditions.
     counters:     those of its last Heartbeat.
     measured, measured_before: its last Report, and the one before.
     """
@@ -53,6 +54,8 @@ class SliceRecord:
     lets_in: bool = False
     users_sent: int = 0
     users_version: int = 0
+    conditions_sent: int = 0
+    conditions_version: int = 0
     counters: dict[str, int] = field(default_factory=dict)
     measured: Report | None = None
     measured_before: Report | None = None

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.questions import Questions
 from cluster.coordinator.scaling import ScaleRequests
@@ -35,12 +36,14 @@ class OperatorRequests:
         scaling: ScaleRequests,
         questions: Questions,
         users: UserDistribution,
+        conditions: ConditionKeeper,
     ) -> None:
         self._shared = shared
         self._operations = operations
         self._scaling = scaling
         self._questions = questions
         self._users = users
+        self._conditions = conditions
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
         """Return the answer to a request. An operation that it begins goes on after this returns."""
@@ -62,6 +65,8 @@ class OperatorRequests:
                 case "transitions":
                     operations = [self._operations.shown(one) for one in self._operations.history]
                     document = {"operations": msgspec.to_builtins(operations)}
+                case "conditions":
+                    document = self._conditions.answer(request.arguments)
                 case "users":
                     document = self._users.answer(request.arguments)
                 case _:

@@ -9,6 +9,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.messages import (
     CONNECTION_POINT,
     DATA_LAYERS,
+    Definitions,
     Disconnect,
     Gone,
     Member,
@@ -61,6 +62,7 @@ class Roster:
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].lets_in = True
+            self.send_definitions(peer)
             self.send_users(peer)
             self._shared.out.append(Send(peer, Serve(epoch)))
 
@@ -70,6 +72,13 @@ class Roster:
         if users is not None and record.users_sent != users.version:
             record.users_sent = users.version
             self._shared.out.append(Send(peer, users))
+
+    def send_definitions(self, peer: Peer) -> None:
+        """Send the conditions to a connection point, unless there never were any, or it has this version."""
+        memory, record = self._shared.memory, self._shared.records[peer]
+        if record.conditions_sent != memory.conditions_version and memory.users is not None:
+            record.conditions_sent = memory.conditions_version
+            self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(memory.conditions.values()))))
 
     def processes(self) -> list[tuple[Peer, int]]:
         """Return every slice that was started and not stopped, with its incarnation; layers in the order of the

@@ -87,9 +87,13 @@ class SessionRegistry:
 
         -1 if the home is not known, as some connection point of `slots` has not listed its sessions yet.
         """
-        if not self._told.issuperset(slots):
+        if not self.knows_all(slots):
             return self._homes.get(question.client_id, [-1])[-1]
         return self._homes.setdefault(question.client_id, [slot])[-1]
+
+    def knows_all(self, slots: Iterable[int]) -> bool:
+        """Tell whether all these connection points have listed their durable sessions."""
+        return self._told.issuperset(slots)
 
     def kept_at(self, client_id: str) -> list[int]:
         """Return the slots that have the client's durable session: none, one, or two while it moves."""

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
@@ -35,9 +36,10 @@ class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class UserDistribution:
     """Takes new versions, and counts the connection points at which the newest one holds."""
 
-    def __init__(self, shared: SharedState, roster: Roster) -> None:
+    def __init__(self, shared: SharedState, roster: Roster, conditions: ConditionKeeper) -> None:
         self._shared = shared
         self._roster = roster
+        self._conditions = conditions
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Answer an operator's request.
@@ -89,6 +91,7 @@ class UserDistribution:
         elif former is not None:
             raise TargetError("this cluster has users, and is not opened to everybody before it is started anew")
         memory.users = Users(memory.users_version if document else 0, document)
+        self._conditions.users_changed()
         shared.remember()
         if former is None:
             if shared.state is State.SERVING and shared.recovery is None:

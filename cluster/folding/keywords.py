@@ -27,11 +27,13 @@ class TimeKeywords(TypedDict, total=False):
 
     ordered: readings wait until all of that time have come, and are taken by time, whoever published them.
     at:      an attribute that holds a reading's own time, in seconds since 1970; late: how late one may come.
+    shared:  all who subscribe to this filter and rule share one state, which outlives their connections.
     """
 
     ordered: bool
     at: str
     late: Duration
+    shared: bool
 
 
 class WhenKeywords(TimeKeywords, total=False):
@@ -116,6 +118,28 @@ class ShowKeywords(TimeKeywords, total=False):
     per: str | Sequence[str]
 
 
+class AnyRuleKeywords(TimeKeywords, total=False):
+    """The keywords of all rules, for `define`; the classes above say which go together."""
+
+    when: Condition
+    until: Condition
+    lasting: Duration
+    ended_for: Duration
+    silent: Duration
+    expect: str | Iterable[tree.Scalar]
+    top: int
+    by: str
+    distinct: str
+    at_most: int
+    every: Duration
+    latest: str
+    urgent: Condition
+    only: Condition
+    show: str | Sequence[str]
+    within: Duration
+    per: str | Sequence[str]
+
+
 @overload
 def query_of(**keywords: Unpack[WhenKeywords]) -> Query: ...
 @overload
@@ -174,7 +198,7 @@ def _read(name: str, value: Any, fields: dict[str, Any]) -> None:
             text = repr(value) if type(value) is int else "''"
         elif name in ("per", "show") and not isinstance(value, str):
             text = ", ".join(value)
-        elif name == "ordered":
+        elif name in ("ordered", "shared"):
             text = ""
         else:
             text = str(value)

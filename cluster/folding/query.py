@@ -5,6 +5,7 @@
     option = "per" key | "within" time | "until" condition | "lasting" time | "ended_for" time | "silent" time
            | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
            | "distinct" name | "latest" name | "urgent" condition | "every" time | "ordered" | "at" name ["late" time]
+           | "shared"
     time   = number [ "ms" | "s" | "m" | "h" | "d" ]          without a unit in seconds
 
 `keywords.py` makes the same from Python keywords.
@@ -35,7 +36,9 @@ OPTIONS = {
     "only": ("per",),
     "show": ("within", "every", "per"),
 }
-"""By rule, the options that it takes, in the order of the canonical text; each takes `ordered`, `at` and `late` too."""
+"""By rule, the options that it takes, in the order of the canonical text."""
+COMMON_OPTIONS = ("ordered", "at", "late", "shared")
+"""The options that every rule takes besides."""
 NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
 """By rule, the options without which it has no meaning, or a surprising one."""
 TOP_MOST = 1000
@@ -96,11 +99,12 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     ordered: bool = False
     at: str | None = None
     late: int | None = None
+    shared: bool = False
 
     @property
     def text(self) -> str:
         """The canonical text, as it stands behind `then`."""
-        words = [_option_text(self, name) for name in (self.rule, *OPTIONS[self.rule], "ordered", "at", "late")]
+        words = [_option_text(self, name) for name in (self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS)]
         return " ".join(filter(None, words))
 
     def __str__(self) -> str:
@@ -123,7 +127,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 def checked(query: Query) -> Query:
     """Return the query if its options go together; raises FilterError."""
     rule = query.rule
-    allowed = (rule, *OPTIONS[rule], "ordered", "at", "late", "descending")
+    allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending")
     for name in query.__struct_fields__[1:]:
         if getattr(query, name) not in (None, False) and name not in allowed:
             takes = ", ".join(OPTIONS[rule])
@@ -191,7 +195,7 @@ def _option_text(query: Query, name: str) -> str:
     value = getattr(query, name)
     if value is None or value is False:
         return ""
-    if name == "ordered":
+    if name in ("ordered", "shared"):
         return name
     if name == "by":
         return f"by {expression_text(value)} {'desc' if query.descending else 'asc'}"

@@ -9,6 +9,7 @@ from cluster.folding.expression_parser import ExpressionParser
 from cluster.folding.keys import parse_per
 from cluster.folding.query import (
     AT_MOST_MOST,
+    COMMON_OPTIONS,
     OPTIONS,
     RULES,
     SHOWN_MOST,
@@ -23,7 +24,7 @@ from cluster.folding.query import (
 from cluster.language import tree
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 
-OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {"ordered", "at", "late"})
+OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
 TIMES = ("lasting", "ended_for", "silent", "every", "within", "late")
 CONDITIONS = ("when", "until", "urgent", "only")
 COUNTS = {"top": TOP_MOST, "at_most": AT_MOST_MOST}
@@ -48,7 +49,7 @@ def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
             raise parser.error(f"expected an option of {rule!r} ({', '.join(OPTIONS[rule])}) or the end", found=True)
         if option in fields:
             raise FilterError(f"{option!r} is given twice", position=position)
-        if option not in OPTIONS[rule] and option not in ("ordered", "at", "late"):
+        if option not in OPTIONS[rule] and option not in COMMON_OPTIONS:
             raise FilterError(
                 f"{rule!r} takes no {option!r}; its options are {', '.join(OPTIONS[rule])}", position=position
             )
@@ -81,8 +82,8 @@ def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) ->
     elif name == "show":
         fields["show"] = _shown(parser)
     else:
-        assert name == "ordered", name
-        fields["ordered"] = True
+        assert name in ("ordered", "shared"), name
+        fields[name] = True
 
 
 def _count(parser: ExpressionParser, name: str, most: int) -> int:

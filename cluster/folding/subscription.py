@@ -32,6 +32,22 @@ def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple
         raise FilterError(error.reason, position=begin + (error.position or 0), limit=error.limit) from error
 
 
+def may_be_shared(text: str) -> bool:
+    """Tell without parsing whether `is_shared` can be true. JSON may spell the word with escapes."""
+    return "shared" in text.lower() or text.startswith("{")
+
+
+def is_shared(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> bool:
+    """Tell whether a subscription has a rule with the option `shared`; False for a malformed one."""
+    if not may_be_shared(text):
+        return False
+    try:
+        _, rule = read_subscription(text, limits)
+    except FilterError:
+        return False
+    return rule is not None and rule.shared
+
+
 def _read_json(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
     if len(text) > limits.text_bytes:
         return text, None

@@ -137,6 +137,20 @@ def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
         raise FilterError(error.reason, position=0, limit=error.limit) from error
 
 
+def read_filter(spelling: str, limits: FilterLimits) -> Filter:
+    """Return the filter, in text form or, behind a brace, in JSON form. Raises FilterError."""
+    if not spelling.startswith("{"):
+        return parse(spelling, limits)
+    size = len(spelling.encode())
+    if size > limits.text_bytes:
+        raise FilterError(f"a filter of {size} bytes, the limit is {limits.text_bytes}", limit=limits.text_bytes)
+    try:
+        document = msgspec.json.decode(spelling)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise FilterError(f"not JSON: {error}") from error
+    return Filter.from_json(document, limits)
+
+
 FilterLike = str | Mapping[str, Any] | Filter | Expression
 """The ways to write a filter: text, a JSON object, or Python objects."""
 

@@ -97,3 +97,14 @@ one StringInterval, one Kinds and one plain Member for an attribute in a conjunc
 NOTHING: NormalForm = ((Kinds("", NULL),),)
 """Matches no publication, as no attribute has an empty name. For a subscription that stays open though it cannot match
 at present, as its user's permission or its client's context may change again."""
+
+
+def conjunctions_naming(form: NormalForm, attribute: str) -> NormalForm:
+    """Return the conjunctions that ask something of an attribute, and cannot hold without it; there may be none."""
+    return tuple(conjunction for conjunction in form if any(_needs(atom, attribute) for atom in conjunction))
+
+
+def _needs(atom: AnyAtom, attribute: str) -> bool:
+    if isinstance(atom, Near):
+        return attribute in (atom.latitude, atom.longitude)
+    return atom.attribute == attribute and not (isinstance(atom, Kinds) and atom.mask & ABSENT)

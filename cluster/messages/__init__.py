@@ -18,6 +18,7 @@
     attributes           the attributes and types of recent publications
     operators            operators' requests and their answers
     users                who may log in, and what each user may publish and receive
+    conditions           defined conditions: their list, requests to change it, and how they run
     events, instructions what a machine is told, and what it asks its shell to do
 
 Import them from `cluster.messages`. A new message also goes into the union at the end of its file.
@@ -41,6 +42,16 @@ from __future__ import annotations
 from cluster.messages.attributes import AskSeen, AttributeMessage, SeenLately
 from cluster.messages.base import Message
 from cluster.messages.broker_figures import AboutFigures, AskBrokerFigures, BrokerFigures
+from cluster.messages.conditions import (
+    ConditionAnswer,
+    ConditionMessage,
+    ConditionReport,
+    ConditionRequest,
+    Definition,
+    Definitions,
+    DefinitionsInForce,
+    StartCondition,
+)
 from cluster.messages.events import (
     Authenticated,
     ClientBytes,
@@ -243,6 +254,7 @@ AnyMessage = (
     | Relay
     | AttributeMessage
     | UsersMessage
+    | ConditionMessage
 )
 
 __all__ = [
@@ -297,7 +309,13 @@ __all__ = [
     "ClientsMoved",
     "CloseClient",
     "Commit",
+    "ConditionAnswer",
+    "ConditionReport",
+    "ConditionRequest",
     "Connect",
+    "Definition",
+    "Definitions",
+    "DefinitionsInForce",
     "Deliver",
     "Delivered",
     "Died",
@@ -403,6 +421,7 @@ __all__ = [
     "Settled",
     "Spawn",
     "SpawnFailed",
+    "StartCondition",
     "Status",
     "StatusRequest",
     "Stop",

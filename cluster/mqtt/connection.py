@@ -298,6 +298,7 @@ class MqttConnection:
             password=password,
             folds=True,
             durable_folds=True,
+            shared_rules=True,
         )
         link.to_broker.append(self.hello)
 

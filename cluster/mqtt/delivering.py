@@ -24,6 +24,7 @@ from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, plain_content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
+from cluster.wire.results import SHARED_ATTRIBUTE, take_facts
 
 RECEIVE_WINDOW = 1000
 """Notifications that may wait here for the client."""
@@ -52,10 +53,12 @@ class Delivering:
         positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * len(lengths)
         marks = frame.redelivered or bytes(len(lengths))
         told: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
-        for length, count, run, position, mark, facts in zip(
-            lengths, matches, runs, positions, marks, told, strict=True
+        for place, (length, count, run, position, mark, facts) in enumerate(
+            zip(lengths, matches, runs, positions, marks, told, strict=True)
         ):
             attributes = _attributes_of(frame.payload[at : at + length])
+            if SHARED_ATTRIBUTE in attributes:
+                facts = facts or _shared_facts(frame, place, run, attributes)
             if count != 1 or mark or facts is not None or not self._send_plain(position, attributes, numbers[first]):
                 publisher, _, time_us = frame.runs[run]
                 own = numbers[first : first + count]
@@ -68,10 +71,11 @@ class Delivering:
         at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
-        for length, run in zip(lengths, runs, strict=True):
+        for place, (length, run) in enumerate(zip(lengths, runs, strict=True)):
             publisher, _, time_us = frame.runs[run]
             attributes = _attributes_of(frame.payload[at : at + length])
-            packets = self._packets(publisher, time_us, attributes, (frame.number,), GIVEN, None)
+            facts = _shared_facts(frame, place, run, attributes) if SHARED_ATTRIBUTE in attributes else None
+            packets = self._packets(publisher, time_us, attributes, (frame.number,), GIVEN, facts)
             self._exchanges.send(1, packets)
             at += length
         if frame.last:
@@ -167,6 +171,11 @@ class Delivering:
             user_property=content.user_property,
             subscription_identifier=identifiers,
         )
+
+
+def _shared_facts(frame: Notify | NotifyValid, place: int, run: int, attributes: dict[str, Any]) -> Facts | None:
+    """Take the facts out of the attributes of a shared rule's result, which stands at this place in the frame."""
+    return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * place)[0], attributes)
 
 
 def _attributes_of(publication: bytes) -> dict[str, Any]:

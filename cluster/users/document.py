@@ -18,7 +18,7 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -55,6 +55,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     stall_ms: How long a subscriber with the policy `block` may hold publishers up; then its connection ends.
     durable_sessions: Durable sessions.
     valid_publications: Publications that are kept for later subscribers.
+    conditions: Conditions that the user has defined and shared rules that it has begun, in the whole cluster.
     """
 
     publications_per_s: Positive | None = None
@@ -66,6 +67,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     stall_ms: Annotated[int, Meta(ge=0)] | None = 30_000
     durable_sessions: Annotated[int, Meta(ge=0)] | None = 100
     valid_publications: Annotated[int, Meta(ge=0)] | None = 10_000
+    conditions: Annotated[int, Meta(ge=0)] | None = 100
 
 
 UNLIMITED: Final = Limits(
@@ -76,6 +78,7 @@ UNLIMITED: Final = Limits(
     stall_ms=None,
     durable_sessions=None,
     valid_publications=None,
+    conditions=None,
 )
 
 
@@ -86,12 +89,14 @@ class Role(Settings, frozen=True, omit_defaults=True):
     publish: `all`, `none`, or a filter that each publication must match, after `set`.
     receive: `all`, `none`, or a filter that is joined to each subscription.
     limits: See below.
+    define: Which conditions its users may define and remove: `none`, `own` (named `USER/...`), or `all`.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
     publish: str = template.NONE
     receive: str = template.NONE
     limits: Limits = Limits()
+    define: Literal["none", "own", "all"] = "none"
 
 
 class User(Settings, frozen=True, omit_defaults=True):

@@ -22,7 +22,7 @@ NEW_FILE: Final = """\
 # Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
 # A change holds as soon as the file is saved.
 roles:
-  operator: {publish: all, receive: all}
+  operator: {publish: all, receive: all, define: all}
   publisher: {publish: all, receive: none}
   subscriber: {publish: none, receive: all}
   # A permission can be a filter, in which {user} is the user's name:

@@ -5,6 +5,10 @@ asked for *true*, so nothing that a subscription says can widen it.
 
 Publishing: the attributes that the role sets are written over the client's own, then the filter is asked. The result is
 packed anew, as the client's map might name an attribute twice: no reader may find the value that was written over.
+
+Results of conditions follow from many readings, so their attributes do not say who may see them. A user with a filter
+as its permission gets those of conditions that see exactly what it may receive, and those that the filter grants by
+naming the attribute `condition`.
 """
 
 from __future__ import annotations
@@ -13,17 +17,19 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError
+from cluster.conditions.definition import scope_of
+from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
 from cluster.language.holds import normal_matches
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import NormalForm
+from cluster.language.normal import NormalForm, conjunctions_naming
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
-from cluster.language.tree import EVERYTHING, Tree, all_of
+from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
 from cluster.mqtt.payloads import message_of
 from cluster.users.document import UNLIMITED, Role
 from cluster.users.template import ALL, NONE, filled, filled_value, tree_of
 from cluster.wire.content import content_attributes, has_content, take_content
+from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
 _EVERYWHERE: Final[NormalForm] = ((),)
 _NOWHERE: Final[NormalForm] = ()
@@ -43,13 +49,14 @@ class Permission:
     user, role:            "" where there are no users.
     limits:                of the role.
     receives, publishes:   `all`, `none` or a filter's text, for people.
+    defines:               which conditions the user may define: `none`, `own` or `all`.
     unrestricted_receive:  the user may receive everything.
     unrestricted_publish:  the user may publish everything, and nothing is written into it.
     """
 
     __slots__ = (
         *("_given", "_publish", "_receive", "_receive_tree", "_set", "limits", "publishes", "receives", "role"),
-        *("unrestricted_publish", "unrestricted_receive", "user"),
+        *("_granted_results", "_scope", "defines", "unrestricted_publish", "unrestricted_receive", "user"),
     )
 
     def __init__(self, user: str, role: str, given: Role) -> None:
@@ -61,6 +68,9 @@ class Permission:
         self._receive_tree, self._receive, self.receives = _of_user(given.receive, user)
         _, self._publish, self.publishes = _of_user(given.publish, user)
         self._set = {name: msgspec.Raw(_encode(filled_value(value, user))) for name, value in given.set.items()}
+        self.defines = given.define
+        self._scope = scope_of(self.receives)
+        self._granted_results = conjunctions_naming(self._receive, NAME_ATTRIBUTE)
         self.unrestricted_receive = self._receive == _EVERYWHERE
         self.unrestricted_publish = self._publish == _EVERYWHERE and not self._set
 
@@ -77,8 +87,11 @@ class Permission:
             return normal_form(wanted, limits)
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
+        permitted = self._receive_tree
+        if self.defines != NONE and NAME_ATTRIBUTE in attributes_of(wanted):
+            permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))
         try:
-            return normal_form(all_of((self._receive_tree, wanted)), limits)
+            return normal_form(all_of((permitted, wanted)), limits)
         except FilterError as error:
             if error.limit is None:
                 raise FilterNotPermittedError(f"never true: this user receives only {self.receives}") from error
@@ -89,9 +102,24 @@ class Permission:
         if self.unrestricted_receive:
             return True
         try:
-            return normal_matches(self._receive, _values(payload))
+            values = _values(payload)
         except _MALFORMED:
             return False
+        if SCOPE_ATTRIBUTE not in values:
+            return normal_matches(self._receive, values)
+        if values[SCOPE_ATTRIBUTE] == self._scope:
+            return True
+        return SHARED_ATTRIBUTE not in values and normal_matches(self._granted_results, values)
+
+    def may_define(self, name: str) -> bool:
+        """Tell whether the user may define, replace and remove the condition of this name."""
+        return self.defines == ALL or (self.defines == "own" and name.startswith(f"{self.user}/"))
+
+    def check_defines(self, name: str) -> None:
+        """Raise RefusedError unless the user may define the condition of this name."""
+        if not self.may_define(name):
+            which = f"only conditions named '{self.user}/...'" if self.defines == "own" else "no conditions"
+            raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)
 
     def published(self, payload: bytes) -> bytes:
         """Return a publication of the user as others get it, with what the role sets. Raises NotPermittedError.
@@ -105,6 +133,8 @@ class Permission:
             raise NotPermittedError("permission: this user publishes nothing")
         try:
             own = _raw_values(payload)
+            if SCOPE_ATTRIBUTE in own or SHARED_ATTRIBUTE in own:
+                raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
             written = _encode(own | self._set)
             if has_content(payload) and self._is_contradicted(own):
                 written = _with_payload_of_attributes(written)
@@ -169,5 +199,5 @@ def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
     return tree, form, ALL if form == _EVERYWHERE else text_of(tree)
 
 
-EVERYTHING_ALLOWED: Final = Permission("", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED))
+EVERYTHING_ALLOWED: Final = Permission("", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all"))
 """Of everybody where there are no users."""

@@ -2,6 +2,7 @@
 
 frames       what clients and connection points say to each other
 content      what a publication carries besides its attributes
+results      how a result of a defined condition is written as attributes
 mqtt_state   what a kept MQTT session stores: packet identifiers, and the will
 codec        frames and messages to bytes and back
 lane         the link between two processes: numbered messages, acknowledged, sent again after a break

@@ -27,6 +27,8 @@ Conversation:
                                      <-   Done(request) | Refused(request, ...)
     SetAside(...)                    ->                             of a durable session: subscriptions without a reader
                                      <-   Done(request) | Refused(request, ...)
+    Define                           ->                             defines, removes or lists conditions
+                                     <-   Defined(request, ...) | Refused(request, ...)
     Goodbye                          ->                             a clean end
 
 What belongs to single publications travels in columns: little-endian arrays inside `bytes`, so that neither side makes
@@ -36,7 +38,7 @@ nil; its bytes come from the publisher to the matchers unchanged.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -94,6 +96,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     folds:          the client understands `Notify.facts`; only then may its subscriptions have a rule behind `then`.
     durable_folds:  the same for a durable session.
     moving:         the client comes after Move, and still has its former session; see MoveOver.
+    shared_rules:   the client can read the results of a shared rule (`results.py`).
     """
 
     version: int
@@ -109,6 +112,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     folds: bool = False
     durable_folds: bool = False
     moving: bool = False
+    shared_rules: bool = False
 
     def __repr__(self) -> str:
         """Leave the password out, as this may stand in a log."""
@@ -273,6 +277,20 @@ class Judge(Frame, frozen=True, array_like=True, tag=12, gc=False):
     number: int
 
 
+class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
+    """Define, remove or list conditions (`cluster/conditions/`). Only if Welcome says `defines`.
+
+    action: `define` is refused if the name has a different condition; `replace` is not.
+    filter: as in Subscribe, with a rule. of: the conditions whose results it takes in place of readings.
+    """
+
+    request: int
+    action: Literal["define", "replace", "remove", "list"]
+    name: str = ""
+    filter: str = ""
+    of: list[str] = []
+
+
 class TellAgain(Frame, frozen=True, array_like=True, tag=13, gc=False):
     """Tell anew what the rule of the subscription `number` says at present, such as which conditions hold.
 
@@ -315,6 +333,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     replaces:     whether the connection point knows replacing keys.
     context:      the values that the session has; None if the connection point does not know SetContext.
     successor:    for a client that is `moving`, the name of this session in Moved.
+    defines:      whether the connection point knows Define.
     """
 
     version: int
@@ -337,6 +356,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     replaces: bool = False
     context: dict[str, bool | int | float | str] | None = None
     successor: int | None = None
+    defines: bool = False
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
@@ -511,6 +531,30 @@ class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
     payload: bytes
 
 
+class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A rule that the cluster runs, and whose results it publishes.
+
+    text:  its filter and rule. of: the conditions whose results it takes.
+    kind:  "defined", "configured", or "shared" for the rule of subscriptions. user: who defined it, or "".
+    state: "starting", "running", "paused" or "failed"; reason: why it is paused or has failed.
+    """
+
+    name: str
+    text: str
+    of: tuple[str, ...]
+    kind: str
+    user: str
+    state: str
+    reason: str
+
+
+class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
+    """The answer to Define: what was defined, removed or listed."""
+
+    request: int
+    conditions: list[DefinedCondition]
+
+
 class Judged(Frame, frozen=True, array_like=True, tag=76, gc=False):
     """The answer to Judge.
 
@@ -577,6 +621,7 @@ ClientFrame = (
     | SetWill
     | PublishAgain
     | Judge
+    | Define
     | TellAgain
     | SetContext
 )
@@ -594,6 +639,7 @@ ServerFrame = (
     | Held
     | KeptIdentifiers
     | Judged
+    | Defined
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

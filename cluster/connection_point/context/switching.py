@@ -28,7 +28,6 @@ from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.context.barrier import MatcherBarrier
 from cluster.connection_point.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
-from cluster.connection_point.filter_task import read_filter
 from cluster.connection_point.filter_work import FilterWork
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
@@ -39,6 +38,7 @@ from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
 from cluster.language import FilterLimits
 from cluster.language.context import changed_context, names_in
+from cluster.language.filter import read_filter
 from cluster.language.normalise import Work
 from cluster.language.slack import is_within_slack, with_slack
 from cluster.language.text import template_of_text

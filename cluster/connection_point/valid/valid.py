@@ -315,6 +315,20 @@ class ValidPublications:
             known.append(following[1])
             after = (publisher, following[1] + 1, -1)
 
+    def origins(self, prefix: str) -> list[tuple[str, int]]:
+        """Return the publishers whose name begins so, with each of their instances; one step for each."""
+        found: list[tuple[str, int]] = []
+        following: Key | None = next(self._valid.irange((prefix, -1, 0)), None)
+        while following is not None and following[0].startswith(prefix):
+            found.append(following[:2])
+            following = next(self._valid.irange((following[0], following[1] + 1, -1)), None)
+        return found
+
+    def remove_all(self, publisher: str, instance: int) -> None:
+        """Forget all publications of one instance of a publisher."""
+        for key in list(self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
+            self.remove(key)
+
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
         """Take note that these are settled, and save them; tell whether any of them is kept."""
         kept = False

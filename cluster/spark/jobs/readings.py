@@ -19,6 +19,7 @@ from pyspark.sql import functions as F
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import number, text
+from cluster.wire.results import SCOPE_ATTRIBUTE
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
 """Of the log, those that readings are made of."""
@@ -145,7 +146,8 @@ def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFr
     names = F.when(named.isNotNull(), F.array(named)).otherwise(
         F.array_except(numeric, F.array(*map(F.lit, passed_over)))
     )
-    whole = log.select(
+    # Results of conditions repeat readings or sum them up, and would count twice.
+    whole = log.where(F.col("strings")[SCOPE_ATTRIBUTE].isNull()).select(
         "slot",
         "offset",
         text(columns.station).alias("station"),

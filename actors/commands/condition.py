@@ -1,0 +1,115 @@
+"""`kittiwake condition`: the rules that the cluster runs itself."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from actors.commands.choosing import chosen_config
+from actors.commands.operations import table
+from actors.commands.options import cluster_option, json_option
+from actors.commands.running import run
+from cluster.errors import KittiwakeError
+
+if TYPE_CHECKING:
+    from cluster.admin import Admin
+
+T = TypeVar("T")
+
+
+def _ask(config_path: str | None, question: Callable[[Admin], Awaitable[T]]) -> T:
+    config = chosen_config(config_path)
+
+    async def ask(_: Any) -> T:
+        from actors.asking import open_admin
+
+        return await question(open_admin(config))
+
+    return run(ask)
+
+
+@click.group(short_help="Define virtual sensors and alarms that the cluster runs.")
+def condition() -> None:
+    """Define conditions: rules that the cluster runs without a client, and whose results it publishes.
+
+    \b
+    kittiwake condition define warm 'temp is number then when temp > 8 lasting 10m per truck'
+    kittiwake sub "condition == 'warm'"
+    kittiwake condition list
+    """
+
+
+@condition.command(short_help="Have the cluster run a rule and publish its results.")
+@click.argument("name")
+@click.argument("filter")
+@click.option("--of", "sources", multiple=True, metavar="NAME", help="Take this condition's results, not readings.")
+@click.option("--replace", is_flag=True, help="Replace a different condition of this name; its state is discarded.")
+@cluster_option
+def define(name: str, filter: str, sources: tuple[str, ...], replace: bool, config_path: str | None) -> None:
+    """Define the condition NAME. FILTER has a rule behind `then`. Defining the same again changes nothing.
+
+    \b
+    kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
+    kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
+    """
+    found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace))
+    click.echo(f"{name} runs at connection point {found['connection_point']}")
+    click.echo(f"its results: kittiwake sub \"condition == '{name}'\"")
+
+
+@condition.command("list", short_help="Show all conditions and shared rules.")
+@json_option
+@cluster_option
+def list_conditions(config_path: str | None, as_json: bool) -> None:
+    """Show all conditions, and the rules that subscribers share.
+
+    \b
+    kittiwake condition list
+    """
+    found = _ask(config_path, lambda admin: admin.conditions())
+    if as_json:
+        click.echo(json.dumps(found, indent=2))
+        return
+    rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "FILTER AND RULE")]
+    rows += [tuple(_cell(one[key]) for key in ("name", "state", "kind", "user", "of", "text")) for one in found]
+    click.echo(table(rows) if found else "no condition is defined")
+
+
+@condition.command(short_help="Show one condition, and why it does not run.")
+@click.argument("name")
+@json_option
+@cluster_option
+def show(name: str, config_path: str | None, as_json: bool) -> None:
+    """Show the condition NAME: what it sees, where it runs or why it does not, and who takes its results.
+
+    \b
+    kittiwake condition show centre
+    """
+    known = {one["name"]: one for one in _ask(config_path, lambda admin: admin.conditions())}
+    if name not in known:
+        raise KittiwakeError(f"there is no condition {name!r}")
+    found = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
+    rows: list[tuple[str, ...]] = [(key.replace("_", " "), _cell(value)) for key, value in found.items()]
+    click.echo(json.dumps(found, indent=2) if as_json else table(rows))
+
+
+@condition.command(short_help="Remove a condition with its state.")
+@click.argument("name")
+@cluster_option
+def remove(name: str, config_path: str | None) -> None:
+    """Remove the condition NAME, its state, and its results that are valid.
+
+    \b
+    kittiwake condition remove centre
+    """
+    _ask(config_path, lambda admin: admin.undefine(name))
+    click.echo(f"{name} is removed")
+
+
+def _cell(value: object) -> str:
+    """Return a value for a terminal: a dash for nothing, and users' control characters as escapes."""
+    text = ", ".join(value) if isinstance(value, list) else "" if value is None else str(value)
+    return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text) or "-"

@@ -1,0 +1,121 @@
+"""Turns a result of a condition into a publication: its attributes, what it replaces, and how long it is valid.
+
+What is valid is what a newcomer needs to know the present state:
+
+    entered, left   the newest of each key; silent, back: likewise, beside it
+    top             each reading that was told, until it leaves the window; with `distinct` the newest for each value
+    every           the newest for each value of `latest`
+    others          the newest of each key
+
+Whatever a rule can forget after `folding.forget_s` is valid for that long, so that keys that are gone do not pile up.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+from typing import Any, NamedTuple
+
+import msgspec
+
+from cluster.conditions.definition import digest, scope_of
+from cluster.folding.keys import AttributeKey, GridCell, key_of_values
+from cluster.folding.query_parser import parse_query
+from cluster.language import FilterLimits
+from cluster.messages import Definition
+from cluster.wire.content import take_content
+from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
+from cluster.wire.results import KEY_PREFIX, fact_attributes, reserved_names
+
+REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
+"""Kinds of results that share a replacing key with another kind."""
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class ResultLimits(NamedTuple):
+    """attributes, string_bytes: of a publication. forget_ms: `folding.forget_s`. valid_ms_max: `valid.for_s_max`."""
+
+    filters: FilterLimits
+    attributes: int
+    string_bytes: int
+    forget_ms: int
+    valid_ms_max: int
+
+
+class ResultPublication(NamedTuple):
+    """key: its replacing key, "" for none. valid_for_ms: 0 if it is not kept for later subscribers."""
+
+    payload: bytes
+    key: str
+    valid_for_ms: int
+
+
+class ResultWriter:
+    """Writes the results of one condition. Raises FilterError if its rule is beyond the limits."""
+
+    def __init__(self, definition: Definition, limits: ResultLimits) -> None:
+        self._definition = definition
+        self._limits = limits
+        self._query = parse_query(definition.rule, limits.filters)
+        self._scope = scope_of(definition.receives)
+        self._reserved = reserved_names(definition.name)
+
+    def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
+        """Return a result as a publication. payload, accepted_us: of the reading or report that the rule tells."""
+        own = _attributes(payload)
+        valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
+        key = self._replacing_key(facts, own) if valid_for_ms else ""
+        if self._definition.kind != "shared":
+            take_content(own)  # or MQTT subscribers would get the sensor's payload, without the facts
+            own = self._key_attributes(facts) | own
+        added = fact_attributes(self._definition.name, self._scope, facts)
+        kept = ((name, value) for name, value in own.items() if name not in self._reserved)
+        attributes = dict(islice(kept, max(0, self._limits.attributes - len(added)))) | added
+        sound = {name: self._publishable(value) for name, value in attributes.items()}
+        return ResultPublication(_encode(sound), key, valid_for_ms)
+
+    def _publishable(self, value: Any) -> Any:
+        """Return a value that matchers take: null for a sum that has overflowed, and text within the limit."""
+        if type(value) is float and not math.isfinite(value):
+            return None
+        if type(value) is str and 4 * len(value) > self._limits.string_bytes:
+            return value.encode()[: self._limits.string_bytes].decode(errors="ignore")
+        return value
+
+    def _key_attributes(self, facts: Facts) -> dict[str, Any]:
+        """Return the key under the names in `per`, so that a report says its station, or the middle of its cell."""
+        if self._query.per is None or not facts.key:
+            return {}
+        named: dict[str, Any] = {}
+        values = iter(facts.key)
+        for part in self._query.per.parts:
+            value = next(values)
+            if isinstance(part, AttributeKey):
+                named[part.name] = value
+            elif isinstance(part, GridCell):
+                south, west, north, east = part.box(int(value), int(next(values)))
+                named[part.latitude], named[part.longitude] = (south + north) / 2, (west + east) / 2
+        return named
+
+    def _valid_for_ms(self, facts: Facts, accepted_us: int, now_us: int) -> int:
+        query = self._query
+        if facts.what in ("restarted", "ended"):
+            return 0
+        if facts.what == "entered" or (facts.what == "silent" and query.expect is not None):
+            return UNTIL_UNPUBLISHED
+        valid_for_ms = self._limits.forget_ms
+        if query.top is not None and query.within is not None and facts.what == "reading":
+            valid_for_ms = max(1, (accepted_us + query.within - now_us) // 1000)
+        return min(valid_for_ms, self._limits.valid_ms_max)
+
+    def _replacing_key(self, facts: Facts, own: dict[str, Any]) -> str:
+        query, what = self._query, REPLACES.get(facts.what, facts.what)
+        if query.top is not None and query.distinct is None and what == "reading":
+            return ""
+        values = [what, *(facts.key or ())] if what != "full" else [what]
+        apart = query.distinct or query.latest
+        if apart is not None and own.get(apart) is not None:
+            values.append(own[apart])
+        return f"{KEY_PREFIX}{self._definition.generation}/{digest(key_of_values(tuple(values)))}"

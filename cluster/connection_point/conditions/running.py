@@ -1,0 +1,203 @@
+"""Runs the conditions whose durable session lives at this connection point, and clears away those that are gone.
+
+Each has a runner (`cluster/conditions/runner.py`) and a connection without a socket. A session that comes from disk or
+from another connection point gets a runner with the next look; the coordinator is needed only to begin a new one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.conditions.publication import ResultLimits
+from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
+from cluster.config import Config
+from cluster.connection_point.parts import Parts
+from cluster.connection_point.records import Refusal
+from cluster.errors import FilterError
+from cluster.messages import (
+    COORDINATOR_PEER,
+    Again,
+    ClientBytes,
+    CloseClient,
+    ConditionReport,
+    Definition,
+    Definitions,
+    DefinitionsInForce,
+    Instruction,
+    PauseClient,
+    ResumeClient,
+    Send,
+    SendClient,
+    StartCondition,
+)
+from cluster.users.document import UNLIMITED, Role
+from cluster.users.permission import Permission
+from cluster.users.template import ALL
+from cluster.wire import frames
+from cluster.wire.codec import decode_server_frame, encode_frame
+from cluster.wire.results import PUBLISHER_PREFIX
+
+FIRST_CONNECTION: Final = -(1 << 40)
+"""The connections of runners are numbered from here downwards."""
+LOOK_MS: Final = 250
+RECEIVE_WINDOW: Final = 256
+MAX_DELIVER: Final = 1 << 30
+"""A result never goes to the dead letters."""
+UNLIMITED_FRAME_BYTES: Final = 1 << 30
+
+_FOR_CLIENTS = (SendClient, CloseClient, PauseClient, ResumeClient)
+
+
+class RunningConditions:
+    """The runners of one connection point. take: has the machine handle a client's bytes.
+
+    runners:  by the number of their connection; one stays until the frames written to it are handled.
+    _written: what the machine has written to runners, and they have not got yet.
+    _version: of the definitions; 0 while the cluster has never had a condition.
+    """
+
+    def __init__(self, parts: Parts, config: Config, take: Callable[[ClientBytes], None]) -> None:
+        self._parts = parts
+        self._shared = parts.shared
+        self._config = config
+        self._take = take
+        self._limits = ResultLimits(
+            config.filter_limits,
+            config.client_limits.attributes,
+            config.client_limits.string_bytes,
+            1000 * config.folding.forget_s,
+            1000 * config.valid.for_s_max,
+        )
+        # A condition's own filter holds its definer's permission. Results leave room for what clients keep valid.
+        limits = replace(UNLIMITED, valid_publications=config.valid.publications // 2)
+        self._permission = Permission("", "", Role(publish=ALL, receive=ALL, limits=limits))
+        self.runners: dict[int, ConditionRunner] = {}
+        self._written: deque[SendClient | CloseClient] = deque()
+        self._definitions: dict[str, Definition] = {}
+        self._version = 0
+        self._next_connection = FIRST_CONNECTION
+        self._looked_ms = 0
+
+    # Which conditions run here -----------------------------------------------------------------------------------
+
+    def instructed(self, message: Definitions | StartCondition) -> None:
+        """Take the coordinator's list, or begin a condition as it asks."""
+        if isinstance(message, Definitions):
+            self._version = message.version
+            self._definitions = {one.name: one for one in message.definitions}
+            self._look()
+            in_force = Send(COORDINATOR_PEER, DefinitionsInForce(message.version))
+            self._parts.journal.then(lambda: self._shared.out.append(in_force))
+            return
+        definition = self._definitions.get(message.name)
+        has_session = self._parts.resident_sessions.find(PUBLISHER_PREFIX + message.name) is not None
+        if definition is not None and not has_session and message.name not in self._connected():
+            self._connect(definition, new_instance(definition.generation, self._shared.time_us))
+
+    def tick(self) -> None:
+        """Now and then, look for sessions without a runner, and repeat reports that have had no effect."""
+        if self._version and self._shared.now_ms - self._looked_ms >= LOOK_MS:
+            self._looked_ms = self._shared.now_ms
+            self._look()
+            for runner in self.runners.values():
+                self._report(runner.report)
+
+    def _connected(self) -> set[str]:
+        return {one.definition.name for number, one in self.runners.items() if number in self._shared.connections}
+
+    def _is_gone(self, name: str, generation: int) -> bool:
+        """Tell whether a generation was removed or replaced. One above the version is newer than the list here."""
+        definition = self._definitions.get(name)
+        return generation <= self._version and (definition is None or definition.generation != generation)
+
+    def _look(self) -> None:
+        """Remove the runners, sessions and valid results of generations that are gone; connect the other sessions."""
+        parts, shared = self._parts, self._shared
+        for number, runner in self.runners.items():
+            if number in shared.connections and self._is_gone(runner.definition.name, runner.definition.generation):
+                parts.connections.forget(shared.connections[number])
+                shared.out.append(CloseClient(number))
+        connected = self._connected()
+        for client_id in parts.resident_sessions.client_ids:
+            name = client_id.removeprefix(PUBLISHER_PREFIX)
+            durable = parts.resident_sessions.find(client_id) if name != client_id and name not in connected else None
+            if durable is None or durable.frozen_to is not None or not durable.is_known_here:
+                continue
+            if self._is_gone(name, generation_of(durable.instance)):
+                parts.durable_sessions.end(shared.sessions[durable.number])
+            elif generation_of(durable.instance) <= self._version:
+                self._connect(self._definitions[name], durable.instance)
+        for publisher, instance in parts.validity.store.origins(PUBLISHER_PREFIX):
+            if self._is_gone(publisher.removeprefix(PUBLISHER_PREFIX), generation_of(instance)):
+                parts.validity.store.remove_all(publisher, instance)
+
+    def _connect(self, definition: Definition, instance: int) -> None:
+        if not self._parts.login.takes_durable:
+            return
+        try:
+            runner = ConditionRunner(definition, self._limits, self._shared.limits.publications_per_frame)
+        except FilterError as error:
+            self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
+            return
+        self._next_connection -= 1
+        self.runners[self._next_connection] = runner
+        connection = self._parts.connections.open_inside(self._next_connection, self._permission)
+        hello = frames.Hello(
+            frames.VERSION,
+            PUBLISHER_PREFIX + definition.name,
+            instance,
+            min(RECEIVE_WINDOW, self._shared.flow.publish_window),
+            durable=True,
+            expires_s=self._config.durable.expires_s_max,
+            max_deliver=MAX_DELIVER,
+            durable_folds=True,
+        )
+        try:
+            self._parts.login.enter(connection, hello)
+        except Refusal as refusal:
+            self._parts.connections.refuse(connection, refusal.bye)
+
+    def _report(self, report: ConditionReport | None) -> None:
+        if report is None or self._is_gone(report.name, report.generation):
+            return
+        if report.outcome != self._definitions[report.name].state:
+            self._shared.out.append(Send(COORDINATOR_PEER, report))
+
+    # Frames ------------------------------------------------------------------------------------------------------
+
+    def intercept(self, out: list[Instruction]) -> list[Instruction]:
+        """Keep the instructions for runners' connections until `step`; return the others."""
+        rest: list[Instruction] = []
+        count = len(self._written)
+        for instruction in out:
+            if not isinstance(instruction, _FOR_CLIENTS) or instruction.connection > FIRST_CONNECTION:
+                rest.append(instruction)
+            elif isinstance(instruction, SendClient | CloseClient):
+                self._written.append(instruction)
+        if len(self._written) > count:
+            rest.append(Again())
+        return rest
+
+    def step(self) -> None:
+        """Give the runners what was written to them, and have the machine handle their answers."""
+        while self._written:
+            instruction = self._written.popleft()
+            if isinstance(instruction, CloseClient):
+                del self.runners[instruction.connection]
+            else:
+                self._give(instruction.connection, decode_server_frame(instruction.data[4:]))
+
+    def _give(self, number: int, frame: frames.ServerFrame) -> None:
+        runner, shared = self.runners[number], self._shared
+        former = runner.report
+        answers = runner.receive(frame, shared.time_us)
+        if runner.report != former:
+            self._report(runner.report)
+        connection = shared.connections.get(number)
+        if answers and connection is not None:
+            connection.reader.limit = UNLIMITED_FRAME_BYTES  # a result is larger than its reading
+            self._take(ClientBytes(number, b"".join(map(encode_frame, answers)), shared.time_us))

@@ -1,0 +1,231 @@
+"""Has the defined conditions run, and answers those who define, remove and list them.
+
+A change of the list (`definitions.py`) is on disk before any connection point gets it. A condition runs wherever its
+durable session lives; one without a session is started at the connection point with the fewest durable sessions. Two
+cannot both start it, as a session has one home (`sessions.py`).
+
+A shared rule has a lease, which connection points renew while they have a subscriber for it. Leases are not on disk: a
+new coordinator lets each begin anew.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from cluster.conditions.definition import read_definition
+from cluster.config import Config
+from cluster.coordinator.definitions import DefinitionList
+from cluster.coordinator.records import State
+from cluster.coordinator.roster import Roster
+from cluster.coordinator.shared import SharedState
+from cluster.errors import RefusedError
+from cluster.messages import (
+    CONNECTION_POINT,
+    ConditionAnswer,
+    ConditionReport,
+    ConditionRequest,
+    Definition,
+    DefinitionsInForce,
+    Peer,
+    Send,
+    StartCondition,
+)
+from cluster.wire.results import PUBLISHER_PREFIX
+
+START_AGAIN_MS = 500
+
+
+class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of the operators' request `conditions`."""
+
+    action: Literal["define", "replace", "remove", "list"] = "list"
+    name: str = ""
+    text: str = ""
+    of: list[str] = []
+
+
+class AwaitedChange(NamedTuple):
+    """A request that is answered when `version` is in force, and what it has defined runs. removed: by the request."""
+
+    peer: Peer
+    incarnation: int
+    request: ConditionRequest
+    version: int
+    removed: list[Definition]
+
+
+class ConditionKeeper:
+    """Hands the list to the connection points, starts conditions, and ends leases.
+
+    _spread:     the version that is on disk and was sent.
+    _started_ms: by generation, when a condition without a home was last told to start.
+    _renewed_ms: by name, when the lease of a shared rule was last renewed.
+    """
+
+    def __init__(self, shared: SharedState, config: Config, roster: Roster) -> None:
+        self._shared = shared
+        self._roster = roster
+        self._limits = config.filter_limits
+        self._lease_ms = 1000 * config.folding.shared_lease_s
+        self._list = DefinitionList(shared.memory, config)
+        self._spread = shared.memory.conditions_version
+        self._awaited: list[AwaitedChange] = []
+        self._started_ms: dict[int, int] = {}
+        self._renewed_ms: dict[str, int] = {}
+
+    def start(self) -> None:
+        """Take over the conditions of the configuration."""
+        self._list.configure()
+        self._go_on()
+
+    def users_changed(self) -> None:
+        """Apply new users to the conditions."""
+        self._list.follow_users()
+        self._spread_changes()
+
+    def take(self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce) -> None:
+        """Handle what a connection point asks or reports."""
+        match message:
+            case ConditionRequest():
+                try:
+                    self._requested(peer, message)
+                except RefusedError as error:
+                    self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
+            case ConditionReport():
+                self._list.reported(message)
+            case DefinitionsInForce(version):
+                self._shared.records[peer].conditions_version = version
+        self._go_on()
+
+    def _requested(self, peer: Peer, request: ConditionRequest) -> None:
+        if request.action == "list":
+            self._send(peer, ConditionAnswer(request.number, self._list.listed(request.definition)))
+            return
+        self._renewed_ms.pop(request.definition.name, None)  # the next tick begins its lease anew
+        if request.action == "renew" and request.definition.kind != "shared":
+            return
+        removed = self._change(request.action, request.definition)
+        if request.number:
+            incarnation, version = self._shared.records[peer].incarnation, self._shared.memory.conditions_version
+            self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
+
+    def _change(self, action: str, definition: Definition) -> list[Definition]:
+        """Change the list; return what was removed. Raises RefusedError."""
+        if action == "remove":
+            return self._list.remove(definition)
+        self._list.define(definition, replaces=action == "replace")
+        return []
+
+    def answer(self, arguments: bytes) -> dict[str, Any]:
+        """Answer an operator at once, as `Admin.conditions` describes. Raises KittiwakeError, msgspec.DecodeError."""
+        command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
+        if command.action == "remove":
+            if not self._change(command.action, Definition(command.name)):
+                raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
+        elif command.action != "list":
+            self._change(command.action, read_definition(command.name, command.text, command.of, self._limits))
+        self._go_on()
+        return {
+            "conditions": [self._described(one) for _, one in sorted(self._list.by_name.items())],
+            "version": self._spread,
+            "in_force": self._version_in_force(),
+        }
+
+    def _described(self, one: Definition) -> dict[str, Any]:
+        homes = self._shared.sessions.kept_at(PUBLISHER_PREFIX + one.name)
+        fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason")
+        return {field: getattr(one, field) for field in fields} | {"connection_point": homes[-1] if homes else None}
+
+    def tick(self) -> None:
+        """End the shared rules whose lease is over, and start conditions that have no home."""
+        now_ms = self._shared.now_ms
+        names = [name for name, one in self._list.by_name.items() if one.kind == "shared"]
+        # A connection point that is away cannot renew its leases.
+        renewed_ms = self._renewed_ms if self._is_whole else {}
+        self._renewed_ms = {name: renewed_ms.get(name, now_ms) for name in names}
+        for name in names:
+            if now_ms - self._renewed_ms[name] > self._lease_ms:
+                self._list.discard(name)
+        self._go_on()
+
+    @property
+    def _is_whole(self) -> bool:
+        """Whether the cluster serves, and it is known where each durable session lives."""
+        shared = self._shared
+        serves = shared.state is State.SERVING and shared.recovery is None
+        return serves and shared.sessions.knows_all(shared.in_force.connection_points)
+
+    def _go_on(self) -> None:
+        """Do what follows from the list as it is now."""
+        self._spread_changes()
+        if self._list.by_name and self._is_whole:
+            self._start_homeless()
+        if self._awaited:
+            in_force = self._version_in_force()
+            self._awaited = [one for one in self._awaited if one.version > in_force or not self._answered(one)]
+
+    def _spread_changes(self) -> None:
+        shared = self._shared
+        if self._spread != shared.memory.conditions_version:
+            self._spread = shared.memory.conditions_version
+            shared.remember()
+            for peer, record in sorted(shared.records.items()):
+                if record.lets_in and record.join is not None:
+                    self._roster.send_definitions(peer)
+
+    def _start_homeless(self) -> None:
+        shared = self._shared
+        started_ms, self._started_ms = self._started_ms, {}
+        load: dict[Peer, int] = {}
+        for one in list(self._list.by_name.values()):
+            if one.state in ("paused", "failed") or shared.sessions.kept_at(PUBLISHER_PREFIX + one.name):
+                continue
+            if one.state == "running":
+                self._list.reported(ConditionReport(one.name, one.generation, "lost"))
+                self._spread_changes()
+            elif one.generation in started_ms and shared.now_ms - started_ms[one.generation] < START_AGAIN_MS:
+                self._started_ms[one.generation] = started_ms[one.generation]
+            elif load := load or self._sessions_by_home():
+                peer = min(load, key=load.__getitem__)
+                load[peer] += 1
+                self._started_ms[one.generation] = shared.now_ms
+                shared.out.append(Send(peer, StartCondition(one.name)))
+
+    def _sessions_by_home(self) -> dict[Peer, int]:
+        """Return the connection points that take new durable sessions, and how many each has."""
+        shared = self._shared
+        records = ((peer, shared.records[peer]) for peer in self._connection_points())
+        able = [peer for peer, record in records if record.lets_in and record.join is not None and not record.moving]
+        return {peer: shared.sessions.homes(peer.slot) for peer in able}
+
+    def _connection_points(self) -> list[Peer]:
+        view = self._shared.view
+        return [] if view is None else [Peer(CONNECTION_POINT, slot) for slot in view.connection_points]
+
+    def _version_in_force(self) -> int:
+        return min((self._shared.records[peer].conditions_version for peer in self._connection_points()), default=0)
+
+    def _answered(self, awaited: AwaitedChange) -> bool:
+        """Answer a request whose version is in force, unless its condition still starts; tell whether it is done."""
+        record, request = self._shared.records.get(awaited.peer), awaited.request
+        if record is None or record.incarnation != awaited.incarnation:
+            return True
+        found = self._list.by_name.get(request.definition.name)
+        if request.action == "remove":
+            answer = ConditionAnswer(request.number, awaited.removed)
+        elif found is None or found.text != request.definition.text:
+            answer = ConditionAnswer(request.number, [], "failed", "the condition was removed or replaced meanwhile")
+        elif found.state == "starting":
+            return False
+        elif found.state == "running":
+            answer = ConditionAnswer(request.number, [found])
+        else:
+            answer = ConditionAnswer(request.number, [], "failed", f"the condition cannot run: {found.reason}")
+        self._send(awaited.peer, answer)
+        return True
+
+    def _send(self, peer: Peer, answer: ConditionAnswer) -> None:
+        if answer.number:
+            self._shared.out.append(Send(peer, answer))

@@ -1,0 +1,49 @@
+"""What the tests of conditions share."""
+
+from __future__ import annotations
+
+import asyncio
+
+from cluster.messages import CONNECTION_POINT
+
+COUNT = "x is number then show count() as n per station"
+HIGH = "x is number then when x > 5 per station"
+
+
+async def take(subscription, count):
+    return [await anext(subscription) for _ in range(count)]
+
+
+async def rest(subscription):
+    """Return what has come for a subscription when the local cluster has nothing more to do."""
+    found = []
+
+    async def read():
+        async for one in subscription:
+            found.append(one)
+
+    reading = asyncio.create_task(read())
+    for _ in range(50):
+        await asyncio.sleep(0)
+    reading.cancel()
+    await asyncio.wait([reading])
+    return found
+
+
+async def valid(client, name):
+    """Return the results of a condition that a newcomer gets."""
+    subscription = await client.subscribe(f"condition == '{name}'", initial="valid")
+    found = await rest(subscription)
+    await subscription.close()
+    return found
+
+
+async def states_are(cluster, *states):
+    """Wait until the conditions, by name, are in these states."""
+    while tuple(one["state"] for one in await cluster.admin.conditions()) != states:
+        await asyncio.sleep(0.01)
+
+
+def gauge(cluster, name):
+    roles = cluster._assembly.roles
+    return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)

@@ -1,0 +1,71 @@
+"""Shared rules: one state for all subscribers, who see what they would see alone; and the lease."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.config import Config, FoldingSettings
+from cluster.errors import FilterError, RefusedError
+from cluster.testing import LocalCluster
+from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take
+from tests.unit.conversation import conversation
+
+
+def seen(one):
+    return one.what, one.per, one.at, one.since, one.rank, one.number, one.attributes, one.payload
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"when": "x > 5", "per": "station, key"},
+        {"top": 2, "by": "x desc", "within": "1h"},
+        {"show": "mean(x), count()", "per": "station"},
+    ],
+)
+@conversation
+async def test_a_shared_rule_tells_what_a_private_one_does_and_nobody_else_notices(rule):
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as client:
+        shared, own = await client.subscribe(shared=True, **rule), await client.subscribe(**rule)
+        plain = await client.subscribe("exists condition")
+        await client.publish_many([{"station": "a", "x": x, "condition": "rain", "key": 1} for x in (7, 1, 9)])
+        assert [seen(one) for one in await rest(shared)] == [seen(one) for one in await take(own, 3)]
+        assert len(await rest(plain)) == 3
+
+
+@conversation
+async def test_subscribers_share_one_state_and_a_newcomer_gets_it_first():
+    async with LocalCluster(connection_points=2) as cluster:
+        async with cluster.connect() as first:
+            await first.subscribe("x is number", show="count() as n", per="station", shared=True)
+            await first.publish_many([{"station": "a", "x": 1}] * 2)
+        async with cluster.connect("wall", connection_point=1, durable=True) as second:
+            counts = await second.subscribe(f"{COUNT} SHARED")
+            present = await anext(counts)
+            await cluster.admin.scale(connection_points=1)
+            await second.publish({"station": "a", "x": 1})
+            live = await anext(counts)
+            assert [(one.attributes["n"], one.initial) for one in (present, live)] == [(2, True), (3, False)]
+            assert gauge(cluster, "folds") == 1
+            with pytest.raises(RefusedError, match="no rule of its own"):
+                await counts.current()
+
+
+@conversation
+async def test_the_lease_ends_only_when_no_session_has_the_subscription():
+    config = Config(folding=FoldingSettings(shared_lease_s=2))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client:
+        async with cluster.connect("away", durable=True) as away:
+            await away.subscribe(f"{COUNT} shared")
+        await (await client.subscribe(every=1, shared=True)).close()
+        await states_are(cluster, "running")
+        assert [(one.kind, one.text) for one in await client.conditions()] == [("shared", COUNT)]
+
+
+@pytest.mark.parametrize("text", ["x > $limit then every 1s shared", "true then only x > $limit shared"])
+@conversation
+async def test_a_context_cannot_be_shared(text):
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        with pytest.raises(FilterError, match="belongs to one client"):
+            await client.subscribe(text)
+        assert await client.conditions() == []
