@@ -1,0 +1,200 @@
+"""Rules of subscriptions against Spark: the same readings give the same top ten, means and exceedances.
+
+    uv run --dev python -m tests.spark.rules FOLDER_WITH_MADRID_2017
+
+A durable client holds the rules, which go by the readings' own time. Meanwhile matchers go from 1 to 3 and back, and a
+slice of each layer dies; the slices are shells on one event loop, with real sockets and files. Afterwards Spark
+computes the same from the matched output. Days are those of UTC. The exit status is 1 if anything differs.
+"""
+
+import argparse
+import asyncio
+import itertools
+import math
+import sys
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from pyspark.sql import Window
+from pyspark.sql import functions as F
+
+from cluster import connect
+from cluster.config import ClientPort, Config, OutputSettings
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
+from cluster.readings import open_readings
+from cluster.readings.limits import Limit, Limits
+from cluster.readings.reading import ReadingColumns
+from cluster.spark import read, session
+from cluster.spark.jobs import exceedances, topk
+from cluster.spark.jobs.readings import COLUMNS, readings
+from tests.unit.actors.test_shells import PATIENT, Sockets
+
+DAY_S = 86_400
+LAST = "end of the replay"
+"""The station of two made-up readings behind the real ones. They close all windows, and each rule tells of them."""
+
+
+class Comparison(NamedTuple):
+    """How many results the rule gave, how many Spark, and how many are missing or different in either."""
+
+    rule: int
+    spark: int
+    different: int
+
+
+def rules(limit):
+    return {
+        "top ten": "exists value then top 10 by value desc within 1d per quantity at time",
+        "daily means": "exists value then show mean(value), count() every 1d per station, quantity at time",
+        "sliding means": "exists no2 then show mean(value), count() within 1d every 1h per station, quantity at time",
+        "exceedances": f"exists no2 then only no2 > {limit} at time",
+        "alarms": f"exists no2 then when no2 > {limit} per station at time",
+    }
+
+
+def days_of(source):
+    """Yield (midnight, the readings of the day that ends then), each with its number as `value` too.
+
+    Of equal values Spark ranks the first station by name higher, and a rule the one that came last: hence the order.
+    """
+    for day, found in itertools.groupby(source, lambda one: math.ceil(one["time"] / DAY_S)):
+        by_station = sorted(found, key=lambda one: one["station"], reverse=True)
+        by_time = sorted(by_station, key=lambda one: one["time"])
+        yield day * DAY_S, [{**one, "value": one[one["quantity"]]} for one in by_time]
+
+
+async def collect(subscription):
+    """Return what a rule tells before the end of the replay, without what is flagged as delivered again."""
+    told = []
+    async for one in subscription:
+        if one.redelivered and one.number <= len(told):
+            continue
+        assert one.number == len(told) + 1, f"result {one.number} follows {len(told)}"
+        if one.attributes.get("station") == LAST or one.per == (LAST, "no2"):
+            break
+        told.append(one)
+    await subscription.close()
+    return told
+
+
+async def disturb(cluster, step):
+    """Scale to so many matchers, or let a slice of this layer die and wait for its successor."""
+    if isinstance(step, int):
+        await cluster.admin.scale(matchers=step)
+        return
+    peer = min(peer for peer in cluster.roles if peer.layer == step)
+    await cluster.die(peer)
+    async with asyncio.timeout(60):
+        while peer not in cluster.roles:
+            await asyncio.sleep(0.01)
+
+
+async def replay(source, days, limit, folder):
+    """Return what each rule told, and the midnights at which the top ten were asked for."""
+    output = OutputSettings(path=str(folder / "output"))
+    config = Config(data_directory=str(folder), client_port=ClientPort(port=0), timing=PATIENT, output=output)
+    steps = [3, MATCHER, ACCESS_POINT, EXIT_POINT, CONNECTION_POINT, 1]
+    schedule = {days * place // (len(steps) + 1): step for place, step in enumerate(steps, 1)}
+    cluster = Sockets(config, folder)
+    await cluster.start()
+    url = cluster.doors[0]
+    try:
+        async with connect(url, client_id="rules", durable=True) as client, connect(url, client_id="city") as city:
+            streams = {name: await client.subscribe(text) for name, text in rules(limit).items()}
+            collecting = {name: asyncio.create_task(collect(stream)) for name, stream in streams.items()}
+            midnights = []
+            for number, (midnight, day) in enumerate(itertools.islice(days_of(source), days)):
+                publishing = asyncio.create_task(city.publish_many(day, ack="stored"))
+                if number in schedule:
+                    await asyncio.sleep(0.02)  # so that a part of the day is underway
+                    await disturb(cluster, schedule[number])
+                await publishing
+                if day[-1]["time"] == midnight:
+                    await streams["top ten"].current()
+                    midnights.append(midnight)
+            last = {"station": LAST, "quantity": "no2", "no2": 2 * limit, "value": 2 * limit}
+            await city.publish_many({**last, "time": midnight + later * DAY_S} for later in (3, 6))
+            async with asyncio.timeout(120):
+                told = {name: await task for name, task in collecting.items()}
+    finally:
+        await cluster.close()
+    assert not cluster.failures, cluster.failures
+    return told, midnights
+
+
+def results_of_rules(told):
+    """Return for each rule its results as tuples that end with a number."""
+
+    def means(reports):
+        return [(*one.per, one.at, one.attributes["count"], one.attributes["value_mean"]) for one in reports]
+
+    def reading(one):
+        return one.attributes["station"], one.attributes["time"], one.attributes["value"]
+
+    return {
+        "top ten": [(one.per, one.rank, *reading(one)) for one in told["top ten"] if one.initial],
+        "daily means": means(told["daily means"]),
+        "sliding means": means(told["sliding means"]),
+        "exceedances": [reading(one) for one in told["exceedances"]],
+        "alarms": [(one.what, *reading(one)) for one in told["alarms"]],
+    }
+
+
+def results_of_spark(spark, path, midnights, limit):
+    """Return the same as `results_of_rules`, from the matched output."""
+    found = readings(read(spark, str(path), columns=list(COLUMNS)), ReadingColumns())
+    found = found.where(F.col("station") != LAST).cache()
+    no2 = found.where("quantity = 'no2'")
+    reading = ("station", F.unix_seconds("time"), "value")
+
+    def means(frame, slide):
+        windows = frame.groupBy("station", "quantity", F.window("time", "1 day", slide))
+        tallies = windows.agg(F.count("value").alias("count"), F.avg("value").alias("mean"))
+        return tallies.select("station", "quantity", F.unix_seconds("window.end"), "count", "mean")
+
+    top = topk.top(found, 10, DAY_S, DAY_S).where(F.unix_seconds("end").isin(midnights))
+    hourly = Limit(name="hour", set="test", quantity="no2", averaging="hour", value=limit, unit="µg/m³")
+    hours_above = exceedances.exceedances(exceedances.judged(found, Limits(limits=(hourly,)), "UTC"))
+    above = F.col("value") > limit
+    was_above = F.lag(above, 1, False).over(Window.partitionBy("station").orderBy("time", "offset"))
+    turns = no2.withColumn("was_above", was_above).where(above != F.col("was_above"))
+    frames = {
+        "top ten": top.select("quantity", "rank", *reading),
+        "daily means": means(found, "1 day"),
+        "sliding means": means(no2, "1 hour"),
+        "exceedances": hours_above.select("station", F.unix_seconds("start") + 3600, "mean"),
+        "alarms": turns.select(F.when(above, "entered").otherwise("left"), *reading),
+    }
+    return {name: [tuple(row) for row in frame.collect()] for name, frame in frames.items()}
+
+
+def compared(ours, theirs):
+    """Compare two lists of results in any order: the last number of each to 1e-9, all else exactly."""
+    pairs = zip(sorted(ours), sorted(theirs), strict=False)
+    equal = sum(one[:-1] == other[:-1] and math.isclose(one[-1], other[-1], rel_tol=1e-9) for one, other in pairs)
+    return Comparison(len(ours), len(theirs), max(len(ours), len(theirs)) - equal)
+
+
+def prove(spark, source, days, limit, folder):
+    """Return a Comparison for each rule. limit: of NO2 in an hour."""
+    told, midnights = asyncio.run(replay(source, days, limit, folder))
+    theirs = results_of_spark(spark, folder / "output", midnights, limit)
+    return {name: compared(ours, theirs[name]) for name, ours in results_of_rules(told).items()}
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="tests.spark.rules", description=__doc__.partition("\n")[0])
+    parser.add_argument("folder", help="with the city of Madrid's files of hourly readings")
+    parser.add_argument("--days", type=int, default=366)
+    parser.add_argument("--limit", type=float, default=200.0, help="of NO2 in an hour")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="kittiwake-rules-") as folder:
+        found = prove(session("rules"), open_readings(options.folder), options.days, options.limit, Path(folder))
+    for name, one in found.items():
+        print(f"{name:14} rule {one.rule:8,}   Spark {one.spark:8,}   different {one.different:,}")
+    return 1 if any(one.different for one in found.values()) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

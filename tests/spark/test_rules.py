@@ -1,0 +1,13 @@
+"""A week of Madrid's air: rules in a durable session tell what Spark computes, while slices come, go and die."""
+
+import pytest
+
+from cluster.readings import open_readings
+from tests.spark.rules import prove
+from tests.unit.readings.test_madrid import REAL
+
+
+@pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
+def test_top_ten_means_and_exceedances_equal_sparks(spark, tmp_path):
+    found = prove(spark, open_readings(REAL), days=7, limit=50, folder=tmp_path)
+    assert {name: one for name, one in found.items() if one.different or one.rule < 50} == {}
