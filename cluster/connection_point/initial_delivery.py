@@ -8,6 +8,7 @@ session they go into its queue, which keeps the order (`durable/`), with or with
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 
 from cluster.connection_point.conditions.audience import addressed_valid
@@ -69,11 +70,11 @@ class InitialDelivery:
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             while room := session.outbox.flight.room:
-                found, passed = initial.take(min(room, PIECE), self._shared.limits.frame_bytes // 2)
+                found, passed = initial.take(
+                    min(room, PIECE), self._shared.limits.frame_bytes // 2, _wanted(session, initial)
+                )
                 self._note_settled((*found, *passed))
                 given = found if session.guard is None else session.guard.admitted_valid(found)
-                if session.context_filters is not None:
-                    given = session.context_filters.admitted_valid(initial.number, given)
                 given = addressed_valid(session, initial.number, given)
                 over = initial.over
                 if initial.number in session.folds:
@@ -113,7 +114,7 @@ class InitialDelivery:
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Put what has been found into the queue; return whether the subscription has been given everything."""
         while not initial.over and durable.has_room(initial.number):
-            given, passed = initial.take(PIECE, self._shared.limits.frame_bytes // 2)
+            given, passed = initial.take(PIECE, self._shared.limits.frame_bytes // 2, _wanted(session, initial))
             if not given and not passed:
                 break
             for key in self._note_settled((*given, *passed)):
@@ -125,8 +126,6 @@ class InitialDelivery:
             given = addressed_valid(session, initial.number, given)
             if session.guard is not None:
                 given = session.guard.admitted_valid(given)
-            if session.context_filters is not None:
-                given = session.context_filters.admitted_valid(initial.number, given)
             if initial.number in session.folds:
                 self._folds.take_valid(session, initial.number, given, last=False)
                 given = []
@@ -161,3 +160,13 @@ class InitialDelivery:
         """Stop looking for valid publications for a session whose connection has ended."""
         for initial in session.subscriptions.serving.values():
             self._validity.forget(number, initial)
+
+
+def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
+    """Return the test for `Initial.take` if the subscription has `$names`, as more is found for it than it matches."""
+    filters = session.context_filters
+    return (
+        None
+        if filters is None or initial.number not in filters.by_number
+        else partial(filters.takes_valid, initial.number)
+    )

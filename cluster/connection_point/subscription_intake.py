@@ -137,7 +137,7 @@ class SubscriptionIntake:
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
-            self._contexts.open(session, frame.number, with_names, valid=valid)
+            self._contexts.open(session, frame.number, with_names, valid=valid, again=frame.again)
         return cost + max(len(normal_form) // 10, MERGE_US * (Work.merges - merges))
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:

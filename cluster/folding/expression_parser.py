@@ -380,7 +380,8 @@ class ExpressionParser:
         position = self.position
         inside = self._disjunction(depth + 1)
         self.expect(")")
-        if self.tokens[self.at][0] == "is" and isinstance(inside, ConditionNode):
+        is_condition = isinstance(inside, ConditionNode) or (isinstance(inside, Constant) and inside.value is True)
+        if self.tokens[self.at][0] == "is" and is_condition:
             words = self.tokens[self.at + 1 : self.at + 3]
             if len(words) < 2 or words[0][0] != "not" or words[1][:2] != ("literal", True):
                 raise self.error("only 'is not true' can follow a condition in parentheses")

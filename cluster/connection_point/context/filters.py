@@ -84,15 +84,13 @@ class ContextFilter:
 
     predicates: the template's open ones, from left to right.
     filings:    the matchers hold their disjunction: one, or the old and the new one while the context changes.
-    served:     the client has been given the valid publications that match this tree; None if that is not known.
-    is_skipped: it was given nothing at the last change of context, as nobody was reading it.
+    served:     the filter before the last change of context, whose valid publications have come; None if unknown.
     """
 
     template: Tree
     predicates: list[SharedPredicate]
     filings: list[Filing] = field(default_factory=list)
     served: Tree | None = None
-    is_skipped: bool = False
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
         """Return what to file if these predicates are filed anew, and the others stay."""
@@ -107,6 +105,7 @@ class ContextFilters:
     """The filters of one client. context: its values in force. valid: its subscriptions with initial="valid".
 
     by_number:  a subscription stays here if an update takes its names away, as hits in its slack may still come.
+    unserved:   those in `valid` that may lack valid publications which match with the values in force.
     changes:    numbers of changes of these subscriptions that the matchers may not have confirmed, ascending.
     changed_us: when the context last changed, microseconds since 1970.
     _exact:     by number, the filters that have been bound since then.
@@ -117,6 +116,7 @@ class ContextFilters:
     def __init__(self, context: Context, valid: set[int]) -> None:
         self._context = context
         self.valid = valid
+        self.unserved: set[int] = set()
         self.by_number: dict[int, ContextFilter] = {}
         self.predicates: dict[str, SharedPredicate] = {}
         self.changes: deque[int] = deque()
@@ -250,25 +250,23 @@ class ContextFilters:
         attributes = _decode_attributes(payload)
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
-    def admitted_valid(self, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
-        """Return the valid publications that a subscription matches under the values in force, and has not had."""
-        filter = self.by_number.get(number)
-        if filter is None:
-            return publications
-        given = []
-        for one in publications:
-            attributes = _decode_attributes(one.payload)
-            if evaluate(self.exact(number), attributes):
-                is_new = self._remember((number, one.publisher, one.instance, one.sequence))
-                if is_new and (filter.served is None or not evaluate(filter.served, attributes)):
-                    given.append(one)
-        return given
+    def takes_valid(self, number: int, one: ValidPublication) -> bool:
+        """Tell whether a subscription is to be given a valid publication: it matches now, and has not come before."""
+        key = number, one.publisher, one.instance, one.sequence
+        if key in self._had:
+            self._had.move_to_end(key)
+            return False
+        attributes, served = _decode_attributes(one.payload), self.by_number[number].served
+        if not evaluate(self.exact(number), attributes) or (served is not None and evaluate(served, attributes)):
+            return False
+        self._remember(key)
+        return True
 
-    def _remember(self, key: tuple[int, str, int, int]) -> bool:
-        """Note that a subscription has got a publication; tell whether that is new."""
-        is_new = key not in self._had
+    def forget_had(self, numbers: set[int]) -> None:
+        """Forget what these subscriptions have got."""
+        self._had = OrderedDict.fromkeys(key for key in self._had if key[0] not in numbers)
+
+    def _remember(self, key: tuple[int, str, int, int]) -> None:
         self._had[key] = None
-        self._had.move_to_end(key)
         if len(self._had) > REMEMBERED:
             self._had.popitem(last=False)
-        return is_new

@@ -121,12 +121,19 @@ class ContextSwitching:
             return None
         return _filters_of(session).checked(template, session.permission, self._limits)
 
-    def open(self, session: Session, number: int, filter: ContextFilter, *, valid: bool) -> None:
-        """Put a filter in force that has just been sent to the matchers. valid: it is new, with initial="valid"."""
+    def open(self, session: Session, number: int, filter: ContextFilter, *, valid: bool, again: bool) -> None:
+        """Put a filter in force that has just been sent to the matchers.
+
+        valid: it is new, with initial="valid". again: it was open on an earlier connection.
+        """
         filters = _filters_of(session)
         filters.add(number, filter)
         if valid:
             filters.valid.add(number)
+        if valid and again and session.durable is None and number not in session.folds:
+            # The client drops what the earlier connection has brought, perhaps under other values and for other
+            # subscriptions. So the next change gives everything anew, and the client leaves out what it has had.
+            filters.unserved.add(number)
         self._unconfirmed(filters).append(session.subscriptions.held[number].change)
 
     def close(self, session: Session, number: int) -> None:
@@ -134,6 +141,7 @@ class ContextSwitching:
         if session.context_filters is not None:
             session.context_filters.remove(number)
             session.context_filters.valid.discard(number)
+            session.context_filters.unserved.discard(number)
 
     def is_locked(self, session: Session) -> bool:
         """Tell whether the client's requests to open, update and close subscriptions have to wait."""
@@ -282,7 +290,9 @@ class ContextSwitching:
             yield WAIT
 
     def _switch(self, session: Session, filters: ContextFilters, change: ContextChange) -> None:
-        valid = {number for one in change.exact for number in one.users & filters.valid}
+        if filters.unserved and session.durable is None:
+            filters.forget_had(filters.unserved)
+        valid = filters.unserved | {number for one in change.exact for number in one.users & filters.valid}
         for number in sorted(valid & session.subscriptions.held.keys()):
             self._give_valid(session, filters, number)
         filters.switch(change.exact, change.filed, self._shared.time_us)
@@ -297,13 +307,11 @@ class ContextSwitching:
     def _give_valid(self, session: Session, filters: ContextFilters, number: int) -> None:
         """Begin to look for what is valid for a subscription; called just before the new values are put in force."""
         subscriptions, filter = session.subscriptions, filters.by_number[number]
-        was_skipped, filter.is_skipped = (
-            filter.is_skipped,
-            session.durable is not None and number in session.durable.aside,
-        )
-        if filter.is_skipped:
+        if session.durable is not None and number in session.durable.aside:
+            filters.unserved.add(number)  # nobody reads it, so what it is given would use up the others' credit
             return
-        filter.served = None if was_skipped else filters.exact(number)
+        filter.served = None if number in filters.unserved else filters.exact(number)
+        filters.unserved.discard(number)
         initial = Initial(number, filter.filed_form(session.permission, self._limits))
         initial.live_has_gaps = True
         if number in subscriptions.initials:

@@ -25,7 +25,7 @@ list of those that may still come live; what has come live waits in the same que
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
@@ -105,8 +105,13 @@ class Initial:
         """Whether everything is given."""
         return self.asking and all(part.ended and not part.buffer for part in self.parts.values())
 
-    def take(self, most: int, most_bytes: int) -> tuple[list[ValidPublication], list[ValidPublication]]:
-        """Return what is to be given now, and what is passed over because it comes live."""
+    def take(
+        self, most: int, most_bytes: int, wanted: Callable[[ValidPublication], bool] | None = None
+    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+        """Return what is to be given now, and what is passed over because it comes live.
+
+        wanted: asked last of each publication; one that it refuses is not given, and may still come live.
+        """
         chosen: list[ValidPublication] = []
         passed: list[ValidPublication] = []
         parts = self.parts.values()
@@ -132,6 +137,8 @@ class Initial:
                     self._newest[first.key] = first.version
             if not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]:
                 passed.append(first)
+                continue
+            if wanted is not None and not wanted(first):
                 continue
             if not first.settled:
                 self._given.setdefault(key[:2], set()).add(key[2])
