@@ -7,13 +7,15 @@ from dataclasses import dataclass, field
 
 import click
 
+from actors.commands.context import context_option, filter_in_context
 from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.options import plural
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
 from cluster.errors import FilterError, RejectedError
 from cluster.folding.subscription import read_subscription
-from cluster.language import Filter, parse
+from cluster.language import Filter
+from cluster.language.context import Context
 from cluster.language.fitting import Seen, fit_of
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.source import Publication
@@ -23,9 +25,12 @@ from cluster.readings.source import Publication
 @click.argument("filter", metavar="FILTER")
 @click.option("--against", type=click.Path(), metavar="PATH", help="Count what it matches in a file or folder.")
 @click.option("--format", type=click.Choice(FORMATS), help="The format of PATH; without it, what its name says.")
+@context_option
 @table_options
 @click.pass_context
-def check(ctx: click.Context, filter: str, against: str | None, format: str | None, table: TableOptions) -> None:
+def check(
+    ctx: click.Context, filter: str, against: str | None, format: str | None, context: Context, table: TableOptions
+) -> None:
     """Check FILTER as a cluster with default limits would: print it in its canonical spelling, its normal form (it
     matches when one of the lines holds), and its cost; and the rule behind `then`, if it has one.
 
@@ -39,7 +44,7 @@ def check(ctx: click.Context, filter: str, against: str | None, format: str | No
     """
     try:
         text, rule = read_subscription(filter)
-        parsed = parse(text)
+        parsed = filter_in_context(text, context)
     except FilterError as error:
         raise CommandFailure(show_filter_error(filter, error)) from error
     click.echo(f"filter:  {parsed.text}")

@@ -6,18 +6,19 @@ import asyncio
 import contextlib
 import shlex
 import sys
-from typing import TYPE_CHECKING, Literal
+from typing import IO, TYPE_CHECKING, Literal
 
 import click
 import msgspec
 
 from actors.commands.connecting import connected
+from actors.commands.context import check_names, context_option, filter_in_any_context, follow_context
 from actors.commands.failures import CommandFailure, Interrupted, show_filter_error
 from actors.commands.options import ClientOptions, client_options
 from actors.commands.running import run
 from cluster.errors import FilterError, KittiwakeError, PolicyError
 from cluster.folding.subscription import read_subscription
-from cluster.language import parse
+from cluster.language.context import Context, names_in
 from cluster.language.queue_policy import policy_of
 
 if TYPE_CHECKING:
@@ -52,6 +53,13 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     show_default=True,
     help="valid: begin with the readings that were published with --valid-for and are valid now, for each FILTER.",
 )
+@context_option
+@click.option(
+    "--context-from",
+    type=click.File("rb"),
+    metavar="FILE",
+    help="Change the context with each line of FILE (- is stdin), a JSON object. Unused members are ignored.",
+)
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N readings.")
 @click.option(
     "--envelope", is_flag=True, help="Print publisher, sequence, time and matching filters around each reading."
@@ -63,6 +71,8 @@ def sub(
     initial: Literal["none", "valid"],
     limit: int | None,
     envelope: bool,
+    context: Context,
+    context_from: IO[bytes] | None,
 ) -> None:
     """Print the readings published from now on, one JSON object a line: all, or those that a FILTER matches, once.
 
@@ -76,6 +86,7 @@ def sub(
     kittiwake sub 'exists no2' --limit 100 > sample.jsonl
     kittiwake sub 'no2 is number then top 10 by no2 desc within 1h distinct station'
     kittiwake sub 'temp is number then when temp > 8 lasting 10m per truck'
+    kittiwake sub 'near(lat, lon, $lat, $lon, 500) and no2 > $limit' --context limit=40 --context-from gps.pipe
 
     Behind `then` a FILTER may have a rule, which tells what matters in place of every reading; they are all in
     cluster/folding/README.md. What is no reading comes as {"what", "per", "at", "since", "attributes"}.
@@ -87,7 +98,9 @@ def sub(
     filters = filters or ("true",)
     for text in filters:
         try:
-            parse(read_subscription(text)[0])
+            filter_in_any_context(read_subscription(text)[0])
+            if context_from is None:
+                check_names(text, context)
         except FilterError as error:
             if error.limit is None:  # the limits are those of the cluster, which checks them
                 raise CommandFailure(show_filter_error(text, error) + _quotes_hint(filters)) from error
@@ -98,7 +111,7 @@ def sub(
             raise CommandFailure(str(error)) from error
     dropped: dict[str, int] = {}
     try:
-        run(lambda _: _subscribe(filters, client, policy, initial, limit, envelope, dropped))
+        run(lambda _: _subscribe(filters, client, policy, initial, limit, envelope, dropped, context, context_from))
     except Interrupted:
         pass
     finally:
@@ -111,7 +124,7 @@ def _quotes_hint(filters: tuple[str, ...]) -> str:
     whole = " ".join(filters)
     if len(filters) > 1:
         with contextlib.suppress(FilterError):
-            parse(read_subscription(whole)[0])
+            filter_in_any_context(read_subscription(whole)[0])
             return f"\nquotes keep a filter together: kittiwake sub {shlex.quote(whole)}"
     elif whole.isidentifier():
         return f"\nwithout quotes the shell takes < and > for itself: kittiwake sub '{whole} > 40'"
@@ -126,18 +139,26 @@ async def _subscribe(
     limit: int | None,
     envelope: bool,
     dropped: dict[str, int],
+    context: Context,
+    context_from: IO[bytes] | None,
 ) -> None:
     telling: asyncio.Task[None] | None = None
+    following: asyncio.Task[None] | None = None
     encode = msgspec.json.Encoder().encode
     silent = set(range(len(filters)))
     """The places of the filters of which nothing has come."""
     left = limit if limit is not None else sys.maxsize
     async with connected(options) as client:
         try:
+            if context:
+                await client.set_context(context)
             stream = await client.subscribe_many(filters, policy=policy, initial=initial)
             places = {number: place for place, number in enumerate(stream.ids)}
             click.echo("subscribed", err=True)
             telling = asyncio.create_task(_tell_why_not(client, stream.ids, filters, silent)) if _has_reader() else None
+            if context_from is not None:
+                names = {name for text in filters for name in names_in(text)}
+                following = asyncio.create_task(follow_context(client, context_from, names))
             while left and (notifications := await stream.take(min(left, BATCH))):
                 left -= len(notifications)
                 if silent:
@@ -149,8 +170,8 @@ async def _subscribe(
                 # In a thread: while the reader of stdout pauses, the client still answers the cluster's pings.
                 await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
         finally:
-            if telling is not None:
-                telling.cancel()
+            for task in filter(None, (telling, following)):
+                task.cancel()
             dropped.update(client.dropped)
 
 

@@ -7,12 +7,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from actors.commands.context import filter_in_any_context
 from actors.commands.failures import CommandFailure, show_filter_error
 from cluster.client.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription
-from cluster.language import FilterLimits, parse, tree_of_normal
+from cluster.language import FilterLimits, tree_of_normal
 from cluster.language.printer import text_of
 from cluster.users.document import User, UsersDocument
 from cluster.users.permission import Permission
@@ -70,7 +71,7 @@ def _publishes(permission: Permission, payload: bytes) -> Verdict:
 def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
     limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
     try:
-        wanted = parse(read_subscription(text, limits)[0], limits)
+        wanted = filter_in_any_context(read_subscription(text, limits)[0], limits)
     except FilterError as error:
         raise CommandFailure(show_filter_error(text, error)) from error
     try:

@@ -9,13 +9,15 @@ from typing import IO, Any
 import click
 import msgspec
 
+from actors.commands.context import context_option, filter_in_context
 from actors.commands.failures import show_filter_error
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
 from cluster.client.attributes import AttributePacker, Limits
 from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.folding.subscription import read_subscription
-from cluster.language import Explanation, parse
+from cluster.language import Explanation
+from cluster.language.context import Context
 from cluster.readings.tabular import LINE_BYTES_MAX
 
 ENVELOPE = {"publisher", "sequence", "time", "filters", "attributes"}
@@ -47,6 +49,7 @@ class Publication(msgspec.Struct):
 @click.argument("publication", type=click.File("rb"), metavar="PUBLICATION.json")
 @click.option("--publisher", metavar="ID", help="The client that published it, to tell what became of it.")
 @click.option("--sequence", type=click.IntRange(min=1), metavar="N", help="Its publisher's number of it.")
+@context_option
 @cluster_option
 @json_option
 @click.pass_context
@@ -58,6 +61,7 @@ def why(
     sequence: int | None,
     config_path: str | None,
     as_json: bool,
+    context: Context,
 ) -> None:
     """Tell, predicate by predicate, why SUBSCRIPTION matches the reading in PUBLICATION.json (- is stdin) or not.
 
@@ -79,7 +83,7 @@ def why(
         read.sequence = read.sequence if sequence is None else sequence
         if bool(read.publisher) != bool(read.sequence):
             raise NoAnswer("a publisher and its sequence name a publication together; one of them is missing")
-        document = _answer(subscription, read, config_path)
+        document = _answer(subscription, read, config_path, context)
     except FilterError as error:
         raise NoAnswer(show_filter_error(subscription, error)) from error
     except KittiwakeError as error:
@@ -110,14 +114,16 @@ def read_publication(file: IO[bytes]) -> Publication:
     return Publication(found)
 
 
-def _answer(subscription: str, publication: Publication, config_path: str | None) -> Document:
+def _answer(subscription: str, publication: Publication, config_path: str | None, context: Context) -> Document:
     from actors.commands.choosing import chosen_config
 
     limits = chosen_config(config_path, surely=False).client_limits
     place = re.fullmatch(r"(.+)/([0-9]{1,7})", subscription, re.DOTALL)
     number = re.fullmatch(r"[0-9]{1,19}", subscription)
+    if context and (place or number):
+        raise NoAnswer("--context is for the text of a filter; an open subscription has the context of its client")
     text, rule = (subscription, None) if place or number else read_subscription(subscription)
-    filter = None if place or number else parse(text)
+    filter = None if place or number else filter_in_context(text, context)
     packer = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes))
     try:
         attributes = msgspec.msgpack.decode(packer.pack(publication.attributes))
@@ -193,6 +199,12 @@ def _describe_subscriber(subscriber: Document) -> list[str]:
     ]
     if "rule" in subscription:
         lines.append(f"rule:     {subscription['rule']}")
+    if "context" in subscription:
+        values = [
+            f"${name} has no value" if value is None else f"${name} = {json.dumps(value)}"
+            for name, value in subscription["context"].items()
+        ]
+        lines.append(f"context:  {', '.join(values)}")
     drops = [f"{count:,} by {reason}" for reason, count in subscription["dropped_lately"].items()]
     if drops:
         lines.append(f"dropped of late: {', '.join(drops)}")

@@ -1,0 +1,82 @@
+"""`--context` and `--context-from`: the values of `$names` in the filters of a command."""
+
+from __future__ import annotations
+
+from typing import IO, TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from cluster.errors import ConnectionLostError, FilterError
+from cluster.language import DEFAULT_LIMITS, Filter, FilterLimits, parse
+from cluster.language.context import Context, bound, changed_context, names_in, widest
+from cluster.language.text import template_of_text
+
+if TYPE_CHECKING:
+    from cluster.client import Client
+
+
+def _read_context(ctx: click.Context, parameter: click.Parameter, pairs: tuple[str, ...]) -> Context:
+    values: dict[str, object] = {}
+    for pair in pairs:
+        name, equals, text = pair.partition("=")
+        if not equals:
+            raise click.BadParameter(f"{pair!r} is not NAME=VALUE, such as limit=40")
+        try:
+            values[name] = msgspec.json.decode(text)
+        except (msgspec.DecodeError, RecursionError, UnicodeError):
+            values[name] = text
+    try:
+        return changed_context({}, values)
+    except FilterError as error:
+        raise click.BadParameter(str(error)) from error
+
+
+context_option = click.option(
+    "--context",
+    metavar="NAME=VALUE",
+    multiple=True,
+    callback=_read_context,
+    help="The value of $NAME in a filter: a number, true, false, or else text. Once for each name.",
+)
+
+
+def check_names(text: str, context: Context) -> None:
+    """Raise FilterError for the first `$name` in a text that has no value."""
+    for name in names_in(text):
+        if name not in context:
+            raise FilterError(f"${name} has no value: add --context {name}=VALUE", position=text.index(f"${name}"))
+
+
+def filter_in_context(text: str, context: Context) -> Filter:
+    """Return a filter with the values in place of its `$names`. Raises FilterError, also if one has no value."""
+    if not names_in(text):
+        return parse(text)
+    template = template_of_text(text)
+    check_names(text, context)
+    return Filter.from_tree(bound(template, context))
+
+
+def filter_in_any_context(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
+    """Return a filter that matches whatever this one can match with some values. Raises FilterError."""
+    return Filter.from_tree(widest(template_of_text(text, limits)), limits) if names_in(text) else parse(text, limits)
+
+
+async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> None:
+    """Set these names from each line of a stream, a JSON object, until it ends; report bad lines and go on."""
+    from actors.commands.publish import read_lines
+
+    async for lines in read_lines(stream):
+        for number, line in lines:
+            if not line.strip():
+                continue
+            try:
+                found = msgspec.json.decode(line, type=dict[str, Any])
+                values = {name: value for name, value in found.items() if name in names}
+                if values:
+                    await client.set_context(values)
+                    click.echo(f"context: {msgspec.json.encode(dict(client.context)).decode()}", err=True)
+            except (msgspec.DecodeError, RecursionError, UnicodeError, FilterError) as error:
+                click.echo(f"--context-from, line {number}: {error}", err=True)
+            except ConnectionLostError:
+                return  # the subscription ends with the same error, which the command reports
