@@ -46,6 +46,7 @@ class Plan:
     immortal: a layer of which none dies. validity: how often publications are valid for a while, and wanted so.
     listeners: how many clients have subscriptions with rules (`listeners.py`); durable_listeners: of them.
     programs: how many clients are the SDK's, which move when they are asked to, half of them with durable sessions.
+    walking: these programs have filters with `$names`, and change their context (`walkers.py`).
     keys: how often valid publications have a replacing key.
     users: how often what a client may receive changes; 0 for no users.
     """
@@ -66,6 +67,7 @@ class Plan:
     output: bool = False
     output_all: bool = False
     programs: int = 0
+    walking: bool = False
     keys: float = 0.0
     users: float = 0.0
     listeners: int = 0
@@ -124,6 +126,8 @@ def draw_plan(rng: random.Random) -> Plan:
 MOVES = {"programs": 4, "scaling": 1.0, "actions": 200, "act_weight": 0.3, "clients": 2}
 """Long enough for programs that come again, and for connection points that leave one after the other."""
 
+WALKS = {"programs": 2, "walking": True, "actions": 150, "act_weight": 0.1, "clients": 2, "validity": 1.0}
+
 VALID_MOVES = {"validity": 1.0, "scaling": 1.0, "scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0}
 
 FOLDS = {"listeners": 2, "durable_listeners": 1}
@@ -159,6 +163,11 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "folds_member_crash": FOLDS | {"scaling": 1.0, "deaths": 4.0, "midst": True, "trouble": 1.0, "validity": 0.5},
     "folds_moves": FOLDS_MOVES | {"crashes": 0.0, "deaths": 0.0},
     "folds_moves_crash": FOLDS_MOVES | {"deaths": 2.0, "trouble": 1.0, "validity": 0.5},
+    "context": WALKS | {"scaling": 0.0, "crashes": 0.0, "deaths": 0.0},
+    "context_scaling": WALKS | {"scaling": 1.0, "deaths": 0.0},
+    "context_moves": WALKS | VALID_MOVES,
+    "context_crash": WALKS | {"deaths": 3.0, "trouble": 1.0},
+    "context_users": WALKS | {"users": 1.0},
     "output": {"output": True, "deaths": 4.0, "trouble": 1.0},
     "output_all": {"output": True, "output_all": True, "deaths": 4.0, "trouble": 1.0},
     "output_still": {"output": True, "scaling": 0.0},
@@ -183,6 +192,7 @@ keys...         most of these replace each other, whoever publishes them
 moves...        programs that use the SDK, half of them with durable sessions, while connection points leave
 users...        what clients may receive changes while publications flow; also while they move, or roles die
 folds...        clients have subscriptions with rules, whose state depends on every matching publication
+context...      programs change the values of the `$names` in their filters while publications flow
 output...       exit points write the matched output; output_all: of all publications
 """
 

@@ -12,6 +12,7 @@ from tests.sim import checker
 from tests.sim.client import NEVER, Publication, State, require
 from tests.sim.plan import FILTERS, draw_attributes
 from tests.sim.program import WINDOW, Line, Program
+from tests.sim.walkers import Walker
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -28,8 +29,9 @@ class Programs:
         self.rng: random.Random = world.rng
         self.all: list[Program] = []
         self._late: list[tuple[int, tuple[Peer, Peer]]] = []  # lanes that are stopped, and until when
+        kind = Walker if world.plan.walking else Program
         for number in range(world.plan.programs):
-            self.all.append(Program(self, f"program-{number}", durable=number % 2 == 0))
+            self.all.append(kind(self, f"program-{number}", durable=number % 2 == 0))
 
     @property
     def present(self) -> list[Program]:
@@ -104,6 +106,10 @@ class Programs:
         if one.line is None and rng.random() < 0.7:
             self._connect(one)
             return
+        if isinstance(one, Walker):
+            walks = [Walker.walk, self._publish, Program.settle, self._cut, self.restart]
+            rng.choices(walks, [4, 4, 4, 0.4 * trouble, 0.2 * trouble])[0](one)
+            return
         if one.protocol.state == "open" and not one.protocol.requests.open_count:
             one.subscribe(FILTERS[0])  # who hears of nothing can lose nothing
             return
@@ -165,7 +171,7 @@ class Programs:
         """The program dies, and is started again."""
         one.die()
         former = one if one.durable else None
-        self.all.append(Program(self, one.client_id, durable=one.durable, restarts=one.restarts + 1, former=former))
+        self.all.append(type(one)(self, one.client_id, durable=one.durable, restarts=one.restarts + 1, former=former))
 
     def tick(self) -> None:
         """Time has passed."""
@@ -197,8 +203,11 @@ class Programs:
         for one in self.all:
             if one.ended and one.durable:
                 continue  # the restarted program has the records
-            for session in one.sessions:
-                checker.check_session(session, world.publications, now)
+            if isinstance(one, Walker):
+                one.check(world.publications, is_calm=not world.plan.scaling and not world._recovered)
+            else:
+                for session in one.sessions:
+                    checker.check_session(session, world.publications, now)
             for publication in one.publications:
                 require(publication.acknowledged != NEVER or one.ended, f"{one.name}: not all is acknowledged")
             most = one.record.forgiven + WINDOW * deaths

@@ -1,0 +1,76 @@
+"""Publications that meet a change of context halfway: the schedules that the simulator seldom draws."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from itertools import count
+
+import pytest
+
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
+from cluster.testing import LocalCluster
+from tests.sim import context_mutants
+from tests.sim.mutants import applied
+from tests.unit.connection_point.durable.test_cluster import HOME
+from tests.unit.conversation import conversation
+
+assert context_mutants, "its mutants are entered on import"
+
+
+@contextlib.contextmanager
+def stopped(cluster, *lane):
+    """Keep back what is sent on one lane."""
+    held, put = [], cluster._assembly._put
+    cluster._assembly._put = lambda *sent: held.append(sent) if sent[:2] == lane else put(*sent)
+    yield
+    cluster._assembly._put = put
+    for sent in held:
+        put(*sent)
+    cluster._schedule()
+
+
+async def started(work):
+    """Return the task of a request, when the cluster has got as far with it as it can."""
+    task = asyncio.ensure_future(work)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    return task
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+@pytest.mark.parametrize("mutant", ["late-hits-trusted", "narrowed-without-barrier", "context-switched-unconfirmed"])
+@conversation
+async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_broken):
+    """Each publication is for one of `n > $limit` and `n <= $limit`, which different matchers hold."""
+    async with LocalCluster(access_points=2, matchers=2) as cluster, contextlib.AsyncExitStack() as stack:
+        stack.enter_context(applied(mutant) if is_broken else contextlib.nullcontext())
+        shared = cluster._assembly.roles[HOME].machine._shared
+        me = await stack.enter_async_context(cluster.connect("me"))
+        session = shared.by_client_id["me"]
+        for name in map(str, count()):
+            city = await stack.enter_async_context(cluster.connect(name))
+            if shared.by_client_id[name].access_point != session.access_point:
+                break
+        await me.set_context(limit=1)
+        for matcher, text in enumerate(("n > $limit", "n <= $limit")):
+            one = await me.subscribe(text)
+            while shared.view.owner(session.subscriptions.held[one.id].subscription) != matcher:
+                await one.close()
+                one = await me.subscribe(text)
+        await me.subscribe("exists last")
+        everything = me.notifications()
+        if mutant == "context-switched-unconfirmed":
+            with stopped(cluster, session.access_point, Peer(MATCHER, 1)):
+                changing = await started(me.set_context(limit=9))
+                assert changing.done() == is_broken
+            await changing
+            return
+        late_hit = Peer(EXIT_POINT, 0), Peer(CONNECTION_POINT, 0)
+        late_match = Peer(ACCESS_POINT, 1 - session.access_point.slot), Peer(MATCHER, 0)
+        with stopped(cluster, *(late_hit if mutant == "late-hits-trusted" else late_match)):
+            publishing = await started(city.publish({"n": 5}))
+            await (await started(me.set_context(limit=9)))
+        await publishing
+        await city.publish({"last": True})
+        assert (await anext(everything)).attributes == ({"last": True} if is_broken else {"n": 5})
