@@ -121,7 +121,7 @@ class Delivery:
 
     def follow_context(self, number: int) -> None:
         """Take note that the filter of an open subscription has `$names`."""
-        if self._served.pop(number, None) is not None:
+        if number in self._served:
             self._served_in_context.numbers.add(number)
 
     def forget(self, number: int) -> None:
@@ -510,11 +510,16 @@ class Delivery:
         for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
             payload = frame.payload[at : at + length]
             at += length
-            is_new = served is None or served.take(run[:2], sequence)
-            if is_new and not self._served_in_context.has(frame.number, run[:2], sequence):
+            if frame.number in self._served_in_context.numbers:
+                is_new = not self._served_in_context.has(frame.number, run[:2], sequence)
+            else:
+                is_new = served is None or served.take(run[:2], sequence)
+            if is_new:
                 touched |= self.deliver(run, sequence, payload, number, counted=counted, initial=True)
             elif counted:
                 self.pass_over()
+        if served is not None and frame.number in self._served_in_context.numbers:
+            served.complete = False  # each change of context begins another series
         if served is not None and frame.last:
             served.complete = True
             if frame.number in self._inboxes:

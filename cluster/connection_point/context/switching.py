@@ -33,7 +33,7 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
-from cluster.connection_point.valid.initial import Initial
+from cluster.connection_point.valid.initial import Initial, frame_of
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
 from cluster.language import FilterLimits
@@ -320,6 +320,7 @@ class ContextSwitching:
             session.durable.serve(number, initial)
         else:
             subscriptions.serving[number] = subscriptions.initials[number] = initial
+            self._shared.write(session, frame_of(number, [], last=False))  # before Done, so that `caught_up` waits
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:

@@ -209,6 +209,16 @@ async def test_a_rule_takes_each_valid_reading_once(is_durable):
 
 
 @conversation
+async def test_caught_up_returns_what_a_change_of_context_brings():
+    async with LocalCluster() as cluster, cluster.connect(receive_window=1) as me:
+        await publish(me, 1, 2, 3, 2000, 2001, valid_for=600)
+        around = await me.subscribe(AROUND, initial="valid")
+        for metres, expected in ((0, [1, 2, 3]), (10, []), (2000, [2000, 2001])):
+            await me.set_context(north(metres))
+            assert [one.attributes["n"] for one in await around.caught_up()] == expected
+
+
+@conversation
 async def test_what_stays_in_view_is_not_given_again_though_it_is_forgotten(monkeypatch):
     monkeypatch.setattr(filters, "REMEMBERED", 1)
     async with LocalCluster() as cluster, durable(cluster) as me:
