@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from itertools import islice
 
 from cluster.messages import ClientBytes, ClientReads, Event
 
@@ -23,6 +24,9 @@ COUNTED_US = 100_000
 """Sporadic reads are gathered while MANY_READS of them come within COUNTED_US: from 300 a second on."""
 BATCH_READS = 64
 """So many reads are handed on without waiting for more: a larger batch saves little, and takes longer in each layer."""
+TURN_READS = 256
+"""So many are handed on in one turn of the loop. If ten thousand devices send at the same moment, other clients are
+served in between, and a subscriber gets the first readings before the last ones could overflow its queue."""
 
 
 class Gathering:
@@ -30,6 +34,7 @@ class Gathering:
 
     wait_ms:  how long a read may wait; 0 for not at all.
     _waiting: by connection, the read that waits. _heard_us: by connection, the time of its last read.
+    _timer:   hands on the next batch. _is_due: it does so in the next turn.
     _count:   sporadic reads since _counted_from_us. _is_busy: the last MANY_READS came within COUNTED_US.
     """
 
@@ -38,9 +43,9 @@ class Gathering:
         self.wait_ms = 0
         self._waiting: dict[int, ClientBytes] = {}
         self._heard_us: dict[int, int] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Handle | None = None
         self._count = self._counted_from_us = 0
-        self._is_busy = False
+        self._is_busy = self._is_due = False
 
     def take(self, read: ClientBytes) -> None:
         """Hand a read to the machine, at once or with the next batch."""
@@ -53,10 +58,11 @@ class Gathering:
             self._dispatch(read)
             return
         self._waiting[connection] = read
-        if len(self._waiting) >= BATCH_READS:
-            self.flush()
-        elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self.flush)
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self._hand_on)
+        elif len(self._waiting) >= BATCH_READS and not self._is_due:
+            self._timer.cancel()
+            self._hand_on_soon()
 
     def _count_sporadic(self, now_us: int) -> bool:
         """Count a sporadic read; return whether there are many."""
@@ -66,14 +72,17 @@ class Gathering:
             self._is_busy, self._count, self._counted_from_us = in_time, 0, now_us
         return self._is_busy
 
-    def flush(self) -> None:
-        """Hand on all reads that wait."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def _hand_on_soon(self) -> None:
+        self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._hand_on), True
+
+    def _hand_on(self) -> None:
+        """Hand on the reads that have waited longest; the others follow in the next turns."""
+        self._timer, self._is_due = None, False
+        reads = [self._waiting.pop(connection) for connection in list(islice(self._waiting, TURN_READS))]
+        if reads:
+            self._dispatch(ClientReads(reads))
         if self._waiting:
-            waiting, self._waiting = self._waiting, {}
-            self._dispatch(ClientReads(list(waiting.values())))
+            self._hand_on_soon()
 
     def closed(self, connection: int) -> None:
         """Hand on what waits of a connection that has ended, and forget it."""
