@@ -123,8 +123,6 @@ class NotificationIntake:
                 subscriptions = session.subscriptions
                 if subscriptions.closed_any and len(chunk):
                     chunk = chunk.only(subscriptions.live)
-                if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
-                    chunk = addressed(session, chunk)
                 if session.guard is not None and len(chunk):
                     chunk = session.guard.admitted(chunk)
                 if session.durable is not None and len(chunk):
@@ -132,7 +130,9 @@ class NotificationIntake:
                 elif session.folds:
                     session.rules.note(chunk.runs, self._shared.watermarks, self._shared.now_ms)
                 if session.context_filters is not None and len(chunk):
-                    chunk = session.context_filters.admitted(chunk)
+                    chunk = session.context_filters.admitted(chunk)  # it may add hits, so `addressed` comes after it
+                if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
+                    chunk = addressed(session, chunk)
                 if subscriptions.initials and len(chunk):
                     chunk = admitted(chunk, subscriptions.initials)
                 if session.folds and len(chunk):

@@ -98,6 +98,8 @@ class SubscriptionIntake:
                 raise parsed.error
             if parsed.shared is not None and not session.knows_shared_rules:
                 raise FilterError("this client is too old for shared rules")
+            if parsed.shared is not None and session.context_filter(frame.number) is not None:
+                raise FilterError("a subscription that has had $names cannot become shared: open a new one")
             if rule is not None:
                 self._folds.check(session, frame.number)
             with_names = self._contexts.read(session, frame.number, filter)
@@ -137,6 +139,7 @@ class SubscriptionIntake:
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
+            valid = new and frame.initial == INITIAL_VALID  # also where a rule's state has brought the first ones
             self._contexts.open(session, frame.number, with_names, valid=valid, again=frame.again)
         return cost + max(len(normal_form) // 10, MERGE_US * (Work.merges - merges))
 

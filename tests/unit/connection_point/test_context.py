@@ -252,6 +252,31 @@ async def test_a_durable_session_keeps_its_context_without_a_client(event):
 
 
 @conversation
+async def test_a_rule_that_has_moved_with_its_client_still_gets_what_is_valid_at_a_new_place():
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as me:
+        await publish(me, 1, 2000, valid_for=600)
+        await me.set_context(north(0))
+        total = await me.subscribe(AROUND, initial="valid", show="sum(n) as n")
+        assert await take(total, 1) == [1]
+        await cluster.admin.scale(connection_points=1)
+        await until(lambda: len(cluster._assembly.connection_points()) == 1)
+        for metres in (10, 2000):
+            await me.set_context(north(metres))
+        assert await take(total, 1) == [2001]
+
+
+@conversation
+async def test_results_of_conditions_reach_only_the_filter_that_names_them():
+    async with LocalCluster() as cluster, cluster.connect() as me:
+        await me.define("total", "exists n", show="sum(n) as n")
+        results, readings = await me.subscribe("condition == $name"), await me.subscribe("n > $low")
+        await me.set_context(name="total", low=0)
+        await publish(me, 5)
+        assert (await anext(results)).subscription_ids == (results.id,)
+        assert (await anext(readings)).subscription_ids == (readings.id,)
+
+
+@conversation
 async def test_why_explains_the_exact_filter_and_names_the_values():
     async with LocalCluster() as cluster, cluster.connect("me") as me:
 
