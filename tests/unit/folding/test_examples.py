@@ -1,6 +1,6 @@
 """What people want to be told, as they write it, with the exact results: in keywords and in text.
 
-Examples that need other subscriptions or a client's context are not here.
+Here the state is saved and restored between any two readings; `test_readme.py` runs the examples on a cluster.
 """
 
 from __future__ import annotations
