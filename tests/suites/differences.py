@@ -6,7 +6,7 @@ import re
 
 REASONS = {
     r"400204d2 came in place of 400304d210": "PUBACK may say that nobody has subscribed, and need not (3.4.2.1)",
-    r"(AUTH F|DISCONNECT E|PUBREL 6)[1-9A].*: e00181 came in place of e00182": (
+    r"(AUTH F|CONNACK (issue )?2|DISCONNECT E|PUBREL 6)[1-9A].*: e00181 came in place of e00182": (
         "reserved flags make a packet malformed (2.1.3); Mosquitto says protocol error"
     ),
     r"(topic 0|82 QoS 3|retain handling=3|short 3).*: e00182 came in place of e00181": (
@@ -17,7 +17,7 @@ REASONS = {
     r"v3.1 .*CONNECT 14 ok": "flags in the first byte of CONNECT are refused before the version is known",
     r"Dup flow\*3": "a repeated QoS 2 message gets PUBREC each time (4.3.3); Mosquitto disconnects at the third",
     r"connection/state: 5003007b87": "nobody publishes below $SYS; Mosquitto lets its bridges do so",
-    r"test_subscribe_failure": "it wants a topic forbidden to a client without a login; permissions need a login",
+    r"test_subscribe_failure.*AssertionError": "it wants a topic forbidden to a client without a login",
 }
 """A regular expression for `NAME: WHAT HAPPENED` -> the reason."""
 

@@ -52,7 +52,7 @@ class PahoTest(NamedTuple):
 
 def read(folder: Path) -> Iterator[PahoTest]:
     """Yield all tests below the folder of the suites."""
-    for path in (folder / FOLDER / name for name in FILES):
+    for path in (folder.resolve() / FOLDER / name for name in FILES):
         kind = ""
         for line in path.read_text().splitlines():
             if found := re.match(r"class (\w+)\(unittest\.TestCase\)", line):
