@@ -44,6 +44,7 @@ class DetachedPublishers:
         done: Callable[[], None] | None = None,
     ) -> None:
         """Publish in the name of a session's client. done: called when the publication is acknowledged."""
+        assert self._shared.view is not None, "a publication before a view"
         number = self._sessions.number()
         key = client_key(self._shared.slot, number)
         session = Session(
@@ -51,7 +52,7 @@ class DetachedPublishers:
             client.client_id,
             key,
             publication.instance,
-            client.access_point,
+            Peer(ACCESS_POINT, access_point_of(self._shared.view, client.key)),
             self._sessions.outbox(1),
             permission=permission,
             publications=ClientPublications(key, told_window=1),

@@ -115,6 +115,7 @@ class DurableSessions:
                 change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
                 session.subscriptions.held[number] = change
                 self._changes.send(session.access_point, [change])
+        self._mqtt_sessions.serve()
 
     def attach(self, hello: frames.Hello, window: int) -> Session:
         """Begin a durable session, or connect the client to the one it has; Welcome is sent when that is on disk."""
@@ -222,12 +223,14 @@ class DurableSessions:
         self._unregistered = []
 
     def publish_wills(self) -> None:
-        """Publish the wills that are due; those from disk wait until the matchers know the restored subscriptions."""
-        if self._shared.view is not None and not self._unregistered and not self._shared.recovering:
+        """Publish the wills that are due; during a recovery they stay on disk."""
+        if not self._shared.recovering:
             for durable in self._resident_sessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
     def expire(self) -> None:
         """End the sessions that have been without a connection for too long, and those of users that were removed."""
+        if self._shared.view is None:
+            return  # nothing can be sent to the matchers yet
         for durable in self._resident_sessions.expired(self._shared.now_ms, self._shared.gate):
             self.end(self._shared.sessions[durable.number])

@@ -19,7 +19,7 @@ from cluster.connection_point.shared import Shared
 from cluster.errors import NotPermittedError
 from cluster.users.gate import owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
-from cluster.wire.mqtt_state import MqttState
+from cluster.wire.mqtt_state import DetachedPublication, MqttState
 
 TICK_MS = 50
 """How old the clock's time may be when a connection ends; a will must not come early by that."""
@@ -28,12 +28,22 @@ Stored = TypeVar("Stored")
 
 
 class MqttSessions:
-    """The MQTT part of all durable sessions of a connection point."""
+    """The MQTT part of all durable sessions of a connection point.
+
+    _early: wills of restored sessions that have ended before it was known who the users are; None once that is known.
+    """
 
     def __init__(self, shared: Shared, journal: Journal, publishers: DetachedPublishers) -> None:
         self._shared = shared
         self._journal = journal
         self._publishers = publishers
+        self._early: list[tuple[Session, DetachedPublication]] | None = []
+
+    def serve(self) -> None:
+        """Begin to publish wills, as the connection point knows the users and lets clients in."""
+        early, self._early = self._early, None
+        for session, will in early or ():
+            self._publish(session, will)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Tell an MQTT client's new connection which packet identifiers are in use."""
@@ -83,9 +93,9 @@ class MqttSessions:
             self._shared.write(connection.session, Done(request))
 
     def publish_will_if_due(self, durable: DurableSession) -> None:
-        """Publish the will of a session whose client has been away for long enough, unless the session is moving."""
+        """Publish the will of a session whose client has been away for long enough."""
         state = durable.mqtt
-        if state is None or state.will is None or durable.window or durable.frozen_to is not None:
+        if state is None or state.will is None or durable.window or self._early is not None:
             return
         away_ms = 0 if durable.detached_ms is None else self._shared.now_ms - durable.detached_ms
         if not state.will_delay_s or away_ms > 1000 * state.will_delay_s + TICK_MS:
@@ -98,6 +108,12 @@ class MqttSessions:
             return
         will, durable.mqtt.will = durable.mqtt.will, None
         self._journal.changed(durable)
+        if self._early is None:
+            self._publish(session, will)
+        else:
+            self._early.append((session, will))
+
+    def _publish(self, session: Session, will: DetachedPublication) -> None:
         permission = self._shared.gate.permission(owner_of(session.client_id))
         if permission is not None:
             self._publishers.publish(session, permission, will)

@@ -72,7 +72,12 @@ class SubscriptionIntake:
         limit = self._shared.limits.subscriptions
         if session.permission.limits.subscriptions is not None:
             limit = min(limit, session.permission.limits.subscriptions)
-        if new and len(subscriptions.held) >= limit:
+        count = len(subscriptions.held)
+        if new and count >= limit and self._is_mqtt(session):
+            # Odd numbers only fetch what is retained (`cluster/mqtt/subscribing.py`), and have a limit of their own.
+            cost += count // 16
+            count = sum(number % 2 == frame.number % 2 for number in subscriptions.held)
+        if new and count >= limit:
             self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
             self._shared.write(
                 session, frames.Refused(frame.request, "too_many", f"{limit} subscriptions are open", None, limit)
@@ -142,6 +147,9 @@ class SubscriptionIntake:
             valid = new and frame.initial == INITIAL_VALID  # also where a rule's state has brought the first ones
             self._contexts.open(session, frame.number, with_names, valid=valid, again=frame.again)
         return cost + max(len(normal_form) // 10, MERGE_US * (Work.merges - merges))
+
+    def _is_mqtt(self, session: Session) -> bool:
+        return session.connection is not None and self._shared.connections[session.connection].is_mqtt
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
         """Close a subscription, and have the matchers remove it; if it is not open, answer at once."""

@@ -187,7 +187,8 @@ class Exchanges:
             self._send_waiting()
 
     def _release(self, packet_id: int) -> None:
-        self._note(packet_id, msgspec.structs.replace(self._sent[packet_id], due=PacketType.PUBCOMP))
+        if self._sent[packet_id].due != PacketType.PUBCOMP:
+            self._note(packet_id, msgspec.structs.replace(self._sent[packet_id], due=PacketType.PUBCOMP))
         self._write_in_order(encode(PubrelPacket(packet_id), self._link.version))
 
     def _complete(self, packet_id: int) -> None:

@@ -54,10 +54,13 @@ class Receipts:
         self._link.to_broker.append(KeepIdentifiers(request, received={packet_id: None}))
 
     def release(self, packet_id: int) -> None:
-        """Take a PUBREL."""
-        request = self._link.new_request()
-        self._releasing[request] = packet_id
-        self.remove(packet_id, request)
+        """Take a PUBREL. One that is repeated, or for an unknown identifier, causes no write to the disk."""
+        if packet_id in self._received:
+            request = self._link.new_request()
+            self._releasing[request] = packet_id
+            self.remove(packet_id, request)
+        elif packet_id not in self._releasing.values():
+            self._link.write(PubcompPacket(packet_id))
 
     def stored(self, request: int) -> None:
         """Write the PUBCOMP that has waited for this request, if one has."""

@@ -156,7 +156,7 @@ class Subscribing:
         options, identifier = carried.options, carried.identifier
         former = self.by_text.get(asked.text)
         if former is None:
-            held = self.by_text[asked.text] = Held(self._new_number(), asked, options, identifier)
+            held = self.by_text[asked.text] = Held(self._new_number(is_second=False), asked, options, identifier)
             self._request(answer, held, carried, retained=options.retain_handling < 2 and not asked.group)
             return
         is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
@@ -167,14 +167,17 @@ class Subscribing:
         if retained or former.asked != asked:
             self._close(self._seconds.pop(asked.text, None))
         if retained:
-            number = self._seconds[asked.text] = self._new_number()
+            number = self._seconds[asked.text] = self._new_number(is_second=True)
             former.figures = None
             carried.is_second = True
             self._request(answer, Held(number, asked, options, identifier), carried, retained=True)
 
-    def _new_number(self) -> int:
-        """Return a number that is not in use. They start over, as a kept session may see millions of SUBSCRIBEs."""
-        while self._next & SUBSCRIPTION_MASK in self.by_number:
+    def _new_number(self, *, is_second: bool) -> int:
+        """Return a number that is not in use: an odd one for a second subscription, as those are counted apart.
+
+        The numbers start over, as a kept session may see millions of SUBSCRIBEs.
+        """
+        while self._next % 2 != is_second or self._next & SUBSCRIPTION_MASK in self.by_number:
             self._next += 1
         self._next += 1
         return self._next - 1 & SUBSCRIPTION_MASK

@@ -89,14 +89,14 @@ class MqttWorld:
 
     def __init__(self, seed, clients, mqtt=None):
         self.rng, self.clients = random.Random(seed), clients
-        self._now_ms, self._sockets = 1000, 0
+        self.now_ms, self._sockets = 1000, 0
         config = Config(
             layers=Layers(connection_points=2, access_points=2, matchers=2, exit_points=2), mqtt=mqtt or MqttSettings()
         )
         self.assembly = Assembly(config, self._output, self._time_us)
 
     def _time_us(self):
-        return 1_800_000_000_000_000 + 1000 * self._now_ms
+        return 1_800_000_000_000_000 + 1000 * self.now_ms
 
     def _output(self, peer, number, data):
         for client in self.clients:
@@ -131,9 +131,9 @@ class MqttWorld:
             client.receive(data)
 
     def _tick(self):
-        self._now_ms += 200
+        self.now_ms += 200
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
-            self.assembly.feed(peer, Tick(self._now_ms))
+            self.assembly.feed(peer, Tick(self.now_ms))
         for client in self.clients:
             if client.reconnects and client.socket is None and self.assembly.serving:
                 self.connect(client, self.rng.choice(sorted(self.assembly.serving)))
@@ -144,14 +144,14 @@ class MqttWorld:
         self.assembly.feed(peer, ClientConnected(self._sockets, "127.0.0.1", "", "mqtt"))
 
     def wait(self, seconds):
-        end_ms = self._now_ms + 1000 * seconds
-        self.run_until(lambda: self._now_ms >= end_ms)
+        end_ms = self.now_ms + 1000 * seconds
+        self.run_until(lambda: self.now_ms >= end_ms)
 
     def run_until(self, condition, faults=()):
         """Go on until the condition holds and nothing is on its way. faults: happen in order, at random moments."""
-        faults, deadline_ms = deque(faults), self._now_ms + 300_000
+        faults, deadline_ms = deque(faults), self.now_ms + 300_000
         while self.step() or faults or not condition():
-            assert self._now_ms < deadline_ms, "what is owed does not come"
+            assert self.now_ms < deadline_ms, "what is owed does not come"
             if faults and self.rng.random() < 0.005:
                 faults.popleft()()
 

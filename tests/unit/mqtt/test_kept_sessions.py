@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from base64 import b64encode
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from cluster.config import ClientLimits, Config
 from cluster.mqtt.packets import (
     DisconnectPacket,
     Properties,
@@ -270,3 +273,25 @@ def test_a_permission_holds_for_wills_repetitions_and_the_brokers_figures() -> N
         assert (await watcher.message())[0] == "$SYS/broker/bytes/sent"  # the last of all figures
 
     in_cluster(body, users=users)
+
+
+def test_subscribing_again_does_not_count_towards_the_limit() -> None:
+    async def body(_: LocalCluster, one: int, other: int) -> None:
+        for _again in range(3):
+            phone = await Device().connect(one, "phone", clean_start=False, properties=HOUR)
+            assert await phone.subscribe("a", "a", "b", "c") == (2, 2, 2, Reason.QUOTA_EXCEEDED)
+
+    in_cluster(body, config=Config(client_limits=ClientLimits(subscriptions=2)))
+
+
+def test_a_subscription_as_an_earlier_release_has_stored_it() -> None:
+    async def body(cluster: LocalCluster, one: int, other: int) -> None:
+        carried = b64encode(msgspec.msgpack.encode((TopicRequest("air/28", 1), 7, ()))).decode()
+        async with cluster.connect("phone", durable=True) as earlier:
+            await earlier.subscribe(f'(topic == "air/28") or not true and mqtt == "{carried}"')
+        await publish(one, b"1")
+        phone = await Device().connect(other, "phone", clean_start=False)
+        got = await phone.get(PublishPacket)
+        assert (got.payload, got.qos, got.properties.subscription_identifier) == (b"1", 1, (7,))
+
+    in_cluster(body)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import MqttSettings
-from cluster.messages import ClientClosed
+from cluster.messages import ClientClosed, Tick
 from cluster.mqtt import packets
 from cluster.mqtt.packets import Properties, PublishPacket, TopicRequest, Will
 from tests.properties.mqtt_world import KeptClient, MqttWorld
@@ -106,6 +106,21 @@ def test_a_will_outlives_its_connection_point(world, event, delay_s):
     else:
         world.scale(connection_points=1)
     world.wait(20)
+    assert watcher.messages() == WILL
+
+
+def test_a_session_that_expires_before_its_connection_point_is_back_in_the_view(world):
+    watcher = Scripted(world, "watcher", 0, "lamp/#")
+    device = lamp(world, 600, expires_s=1)
+    device.say(packets.SubscribePacket(1, (TopicRequest("lamp/set", 1),)))
+    peer = device.socket[0]
+    world.crash(peer)
+    while peer not in world.assembly.roles:
+        world.step()
+    for _ in range(20):
+        world.now_ms += 200
+        world.assembly.feed(peer, Tick(world.now_ms))
+    world.wait(10)
     assert watcher.messages() == WILL
 
 
