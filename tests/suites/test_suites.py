@@ -32,4 +32,5 @@ def test_mosquittos_packet_sequences() -> None:
 def test_the_quickest_of_pahos_tests() -> None:
     tests = [one for one in paho.read(SUITES) if str(one) in paho.QUICKEST]
     assert len(tests) == len(paho.QUICKEST)
-    assert failures(tests, paho.run) == (len(tests), [])
+    # A second try, as Paho's client waits only 0.5 s for CONNACK, and may stop reading before its last PUBCOMP.
+    assert failures(tests, lambda address, one: paho.run(address, one) and paho.run(address, one)) == (len(tests), [])

@@ -7,9 +7,16 @@ import pytest
 from cluster.config import Config
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
+from cluster.wire.mqtt_state import DetachedPublication
 from tests.first_frames import VALUES, Strangers, _framed
 from tests.unit.connection_point.test_users import greeting, users
 from tests.unit.edge import Edge
+
+FOR_MQTT = (
+    frames.KeepIdentifiers(1),
+    frames.SetWill(None),
+    frames.PublishAgain(1, DetachedPublication(1, 1, b"", 0, "")),
+)
 
 
 def test_random_first_frames_leave_nothing_behind() -> None:
@@ -73,6 +80,8 @@ def test_each_frame_but_hello_is_malformed_before_the_login(edge: Edge) -> None:
         *(frames.Publish(1, 1, b"", b""), frames.Subscribe(1, 0, "a == 1", "block"), frames.Unsubscribe(1, 0)),
         *(frames.Consumed(0), frames.Pong(), frames.Goodbye(), frames.Moved(), frames.Settle(b"", b"")),
         *(frames.Unpublish(1, None, 1), frames.SetAside(1, b"", b""), frames.Judge(1, 0), frames.TellAgain(1, 0)),
+        *(frames.SetContext(1, {}), frames.Define(1, "list"), frames.MoveOver(False)),
+        *FOR_MQTT,
     )
     assert {type(one) for one in others} | {frames.Hello} == set(frames.ClientFrame.__args__)
     for frame in others:
@@ -80,3 +89,11 @@ def test_each_frame_but_hello_is_malformed_before_the_login(edge: Edge) -> None:
         edge.say(connection, frame)
         bye = edge.bye(connection)
         assert (bye.code, bye.reason) == ("malformed", f"{type(frame).__name__} before Hello")
+
+
+@pytest.mark.parametrize("frame", FOR_MQTT)
+def test_the_frames_of_mqtt_sessions_are_refused_on_the_native_port(edge: Edge, frame: frames.ClientFrame) -> None:
+    connection = edge.connect()
+    edge.say(connection, greeting("pza", "made"))
+    edge.say(connection, frame)
+    assert edge.bye(connection).reason == f"{type(frame).__name__} is for kept sessions of MQTT"
