@@ -100,10 +100,10 @@ async def screens(page):
     await expect(main).to_contain_text("The busiest subscriptions")
     yield "clients"
     await page.get_by_label("Why? street-display").click()
-    await page.get_by_label("A filter").fill('station == "Plaza Mayor" and no2 > 40')
+    await page.get_by_label("A filter").fill('station == "Plaza Mayor" and no2 > 20')
     await page.keyboard.press("Enter")
-    await expect(page.get_by_role("radio", name="Plaza Mayor")).to_have_count(20)
-    await page.get_by_role("radio").first.check()
+    await expect(page.locator(".choice", has_text="Plaza Mayor").filter(has_text="no2").nth(1)).to_be_attached()
+    await page.get_by_role("radio", name="no2").first.check()
     await expect(main).to_contain_text("Queued ended here")
     yield "why"
     await tabs.get_by_text("Try").click()
