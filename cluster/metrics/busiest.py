@@ -84,7 +84,9 @@ def ranked(reported: Mapping[int, tuple[list[tuple[int, int]], float]]) -> list[
         for slot, (top, hits_per_s) in reported.items()
         for subscription, share in top
     ]
-    return sorted(rows, key=lambda row: (-row.hits_per_s, row.subscription))
+    # A subscription that has moved stays in its former matcher's sample for a while; it is listed once.
+    busiest = {row.subscription: row for row in sorted(rows, key=lambda row: row.hits_per_s)}
+    return sorted(busiest.values(), key=lambda row: (-row.hits_per_s, row.subscription))
 
 
 def document(

@@ -93,6 +93,10 @@ def test_matchers_are_weighed_by_their_hits() -> None:
     assert document([], 0.0, {}, 1, []) == {"hits_per_s": 0.0, "subscriptions": [], "missing": []}
 
 
+def test_a_subscription_that_has_moved_is_listed_once() -> None:
+    assert ranked({0: ([(9, 500_000)], 10.0), 1: ([(9, 500_000)], 100.0)}) == [(9, 1, 50.0)]
+
+
 def report(at_ms: int, **options: Any) -> Report:
     values: dict[str, Any] = {"counters": {}, "histograms": {}, "lanes": [], "match_ns": None, **options}
     return Report(at_ms, **values)
