@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable
+from itertools import pairwise
 from typing import TYPE_CHECKING, TypeVar
 
 from cluster.config import Config
@@ -50,11 +51,29 @@ async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> 
 
 
 def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
-    """Yield the attributes of each row."""
-    from cluster.output.rows import attributes_of
+    """Yield the attributes of each row, as `attributes_of` gives them.
 
+    A column's names and values are converted at once, which is more than twice as fast as converting row by row.
+    """
     for batch in table.select(ATTRIBUTE_COLUMNS).to_batches(ROWS_AT_ONCE):
-        yield from map(attributes_of, batch.to_pylist())
+        rows: list[dict[str, Value]] = [{} for _ in range(len(batch))]
+        for kind in ATTRIBUTE_COLUMNS:
+            bounds = batch[kind].offsets.to_pylist()
+            first = bounds[0]
+            if entries := _entries(kind, batch[kind].values[first : bounds[-1]]):
+                for row, (begin, end) in zip(rows, pairwise(bounds), strict=True):
+                    row.update(entries[begin - first : end - first])
+        yield from rows
+
+
+def _entries(kind: str, entries: pa.Array) -> list[tuple[str, Value]]:
+    """Return the names and values in a part of one of ATTRIBUTE_COLUMNS."""
+    if kind == "nulls":
+        return [(name, None) for name in entries.to_pylist()]
+    names, values = entries.flatten()
+    # Integers are stored as decimals, which are converted fastest by way of text.
+    converted = map(int, values.cast("string").to_pylist()) if kind == "integers" else values.to_pylist()
+    return list(zip(names.to_pylist(), converted, strict=True))
 
 
 def microseconds_in(table: pa.Table, column: str) -> list[int]:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import csv
 import io
+import json
 import random
 import re
 import shutil
@@ -20,10 +21,11 @@ import pytest
 
 from actors.users_file import write_users
 from actors.web.history import History, follower, index, routes
+from actors.web.output import attributes_in
 from actors.web.site import Site
 from cluster.config import config_from
 from cluster.output.disk import LocalDisk
-from cluster.output.rows import Row
+from cluster.output.rows import Row, table_of
 from cluster.readings.reading import Reading
 from cluster.testing import LocalCluster
 from tests.web.browser import served
@@ -94,6 +96,13 @@ async def test_readings_hours_and_days_equal_plain_evaluation_also_after_a_secon
             if hour >= 60 * 24
         ]
         assert await values(history, 365) == pytest.approx([fmean(some) for some in days.values()])
+
+
+def test_attributes_are_read_exactly_from_any_part_of_a_table():
+    rng, kinds = random.Random(1), [None, True, 1, 1.0, -(2**63), 2**64 - 1, 10**15, "", "ñ"]
+    given = [{name: rng.choice(kinds) for name in rng.sample("abcd", rng.randrange(5))} for _ in range(700)]
+    table = table_of(0, [Row(n, 1, "p", 1, n, None, 0, 0, one, [], []) for n, one in enumerate(given)])
+    assert json.dumps(list(attributes_in(table[33:650])), sort_keys=True) == json.dumps(given[33:650], sort_keys=True)
 
 
 async def test_a_reading_that_is_months_late_does_not_replace_its_hour(tmp_path, history):

@@ -28,6 +28,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
 from cluster.users.permission import Permission
+from cluster.wire.results import PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -173,7 +174,9 @@ class History:
         accepted, published = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, published, strict=True)
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):
-            if publisher.startswith("condition/"):
+            if self.quantities.isdisjoint(attributes):
+                continue
+            if publisher.startswith(PUBLISHER_PREFIX):
                 continue  # the result of a defined condition, which repeats a reading or sums readings up
             if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
                 continue
