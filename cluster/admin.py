@@ -109,7 +109,8 @@ class Admin:
         """Return the first `top` (1 to 100) of the clients whose id begins with `prefix`, durable sessions included.
 
         order: `waiting` (notifications not consumed), `dropped` or `rate`, each with the most first; or `name`.
-        Returns: `total`, how many fit; `clients`, a row each; `missing`, connection points that could not be asked.
+        Returns: `clients`, a row each; `total`, how many fit, of which `behind` do not take what is queued for them and
+        `holding` hold up publishers; `missing`, connection points that could not be asked.
         A row's rates are measured since an earlier call, 1 to 30 s ago, and are None without one. The client whose id
         is the whole prefix also has `filters`, of its first 100 subscriptions.
         """

@@ -23,7 +23,7 @@ FILTER_CHARACTERS: Final = 2_000
 
 
 def clients_listed(question: ListClients, shared: Shared) -> Explained:
-    """Return `total`, how many clients fit the question, and the first of them in its order as `clients`.
+    """Return the first clients that fit the question, and counts of all that do; see `Admin.clients`.
 
     Cost: linear in the sessions of this connection point.
     """
@@ -34,7 +34,12 @@ def clients_listed(question: ListClients, shared: Shared) -> Explained:
     amount = _AMOUNTS[question.order]
     first = heapq.nsmallest(question.top, fitting, key=lambda session: (-amount(session), session.client_id))
     rows = [_row(session, shared, with_filters=session.client_id == prefix) for session in first]
-    return Explained(question.question, msgspec.json.encode({"total": len(fitting), "clients": rows}))
+    counts = {
+        "total": len(fitting),
+        "behind": sum(_is_behind(session, shared) for session in fitting),
+        "holding": sum(1 for session in fitting if session.holds),
+    }
+    return Explained(question.question, msgspec.json.encode({**counts, "clients": rows}))
 
 
 def measure_rates(session: Session, now_ms: int) -> None:
@@ -64,6 +69,15 @@ def _waiting(session: Session) -> int:
     return outbox.queued + outbox.flight.sent - outbox.flight.consumed
 
 
+def _is_behind(session: Session, shared: Shared) -> bool:
+    """Tell whether notifications are queued because a connected client does not take them."""
+    queue = session.outbox if session.durable is None else session.durable
+    if not queue.queued or session.connection is None:
+        return False
+    connection = shared.connections.get(session.connection)
+    return connection is not None and (connection.full_ms is not None or not queue.has_credit())
+
+
 def _dropped(session: Session) -> int:
     return session.outbox.drops.total + session.traffic.durable_dropped
 
@@ -83,8 +97,6 @@ _AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
 def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, Any]:
     connection = None if session.connection is None else shared.connections.get(session.connection)
     publications_per_s, notifications_per_s = session.traffic.rates or (None, None)
-    reads = connection is not None and connection.full_ms is None
-    queue = session.outbox if session.durable is None else session.durable
     row = {
         "client_id": session.client_id,
         "client": session.key,
@@ -92,15 +104,14 @@ def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, A
         "connection_point": shared.slot,
         "address": None if connection is None else connection.address,
         "connected": connection is not None,
-        "reads": reads,
-        "behind": connection is not None and queue.queued > 0 and not (reads and queue.has_credit()),
+        "reads": connection is not None and connection.full_ms is None,
+        "behind": _is_behind(session, shared),
         "durable": session.durable is not None,
         "holds_publishers": bool(session.holds),
         "subscriptions": len(session.subscriptions.held),
         "published": session.traffic.published,
         "sent": _sent(session),
         "waiting": _waiting(session),
-        "queued": queue.queued,
         "dropped": _dropped(session),
         "publications_per_s": publications_per_s,
         "notifications_per_s": notifications_per_s,

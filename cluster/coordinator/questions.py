@@ -196,4 +196,5 @@ def _joined_usage(missing: list[str], answers: list[Document]) -> Document:
 def _joined_clients(request: ClientsRequest, missing: list[str], answers: list[Document]) -> Document:
     rows = [row for answer in answers for row in answer["clients"]]
     rows.sort(key=lambda row: (0 if request.order == "name" else -row[request.order], row["client_id"]))
-    return {"total": sum(answer["total"] for answer in answers), "clients": rows[: request.top], "missing": missing}
+    counts = {name: sum(answer[name] for answer in answers) for name in ("total", "behind", "holding")}
+    return {**counts, "clients": rows[: request.top], "missing": missing}

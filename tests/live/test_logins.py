@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from bench.process import free_ports
@@ -43,7 +44,7 @@ class Directory(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         """Answer a question."""
         said = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        answer = json.dumps({"role": "all", "seconds": 60}).encode()
+        answer = json.dumps({"role": "operator", "seconds": 60}).encode()
         self.send_response(200 if (said["user"], said["password"]) == ("luis", PASSWORD) else 403)
         self.send_header("Content-Length", str(len(answer)))
         self.end_headers()
@@ -70,7 +71,7 @@ def up(tmp_path_factory: pytest.TempPathFactory, directory: str) -> Iterator[Up]
     users.write_text(
         f"hook: {{url: '{directory}'}}\n"
         f"tokens: {{issuer: '{ISSUER}', audience: kittiwake, keys: jwks.json}}\n"
-        "roles: {all: {publish: all, receive: all}}\n"
+        "roles: {all: {publish: all, receive: all}, operator: {receive: all}}\n"
         "users:\n"
         f'  device: {{role: all, secrets: ["{stored_secret(SECRET)}"]}}\n'
         f'  maria: {{role: all, secrets: ["{stored_password(PASSWORD, bytes(16))}"]}}\n'
@@ -103,6 +104,30 @@ def test_guests_come_in_as_the_directory_and_their_tokens_say(up: Up) -> None:
             await connect(url, user="luis", password=WRONG, **more)
 
     asyncio.run(story())
+
+
+def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_directory(up: Up) -> None:
+    async def story() -> None:
+        await eventually(lambda: "/cluster#" in up.stderr)
+        url, key = re.findall(r"(\S+/cluster)#(\S+)", up.stderr)[0]
+        device = connect(up.endpoints[0], user="device", password=SECRET, connect_timeout_s=PATIENCE_S)
+        async with aiohttp.ClientSession() as http, device:
+
+            async def ask(name, bearer="", **body):
+                return await http.post(f"{url}/{name}", json=body, headers={"Authorization": f"Bearer {bearer}"})
+
+            assert "role operator" in await (await ask("login", user="device", password=SECRET)).text()
+            login = await (await ask("login", user="luis", password=PASSWORD)).json()
+            async with await ask("listen", login["token"], text="n == 7") as stream:
+                assert json.loads(await stream.content.readline()) == {"count": 0, "newest": []}
+                await device.publish({"n": 7})
+                while not (frame := json.loads(await stream.content.readline()))["count"]:
+                    pass
+                assert frame["newest"][0]["publisher"] == device.client_id
+                (listener,) = (await (await ask("clients", key, prefix="luis/console")).json())["clients"]
+                assert listener["sent"] == 1
+
+    asyncio.run(asyncio.wait_for(story(), PATIENCE_S))
 
 
 async def log_in(url: str) -> None:

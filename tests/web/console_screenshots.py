@@ -27,8 +27,8 @@ from cluster import connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator
 from tests.web.browser import accessibility_findings, chromium, opened, served
+from tests.web.screenshots import FOLDER as MANUAL
 
-MANUAL = Path(__file__).parent / "screenshots"
 POLICY = """\
 apiVersion: kittiwake/v1
 kind: ScalingPolicy

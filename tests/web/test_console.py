@@ -4,13 +4,17 @@ import asyncio
 import json
 import shlex
 
+import msgspec
 import yaml
 
 from actors.users_file import write_users
 from actors.web.console import access, publications, trying
 from actors.web.console.key import new_key
-from actors.web.console.overview import cluster_screen, sample_of
+from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from actors.web.console.watch import SharedAnswers
+from autoscaler.controller import Entry
+from autoscaler.decision import Decision, LayerDecision
+from cluster.language import parse
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.testing import LocalCluster
@@ -151,6 +155,33 @@ async def test_why_tells_a_permission_and_does_not_confuse_two_runs_of_a_publish
         assert (await way(console, "office", 2)).startswith("consumed waiting")
 
 
+async def test_results_of_conditions_count_only_for_filters_that_name_them(tmp_path):
+    async with console_of(tmp_path) as console, console.cluster.connect("lab", durable=True) as lab:
+        await lab.define("high", "n > 0 then when n > 5 per all")
+        readings, results = await lab.subscribe("n > 0"), await lab.subscribe("condition == 'high'")
+        await lab.publish({"n": 6})
+        await results.take()
+        console.write_output()
+        for text, publisher in (("n > 0", "lab"), ("condition == 'high' and n > 0", "condition/high")):
+            (found,) = (await console.ask("try", text=text))["newest"]
+            assert found["publisher"] == publisher
+        assert "result of a condition" in await way(console, "lab", found["row"][1], number=readings.id)
+
+
+async def test_why_does_not_claim_to_know_what_a_durable_session_has_settled(tmp_path):
+    async with console_of(tmp_path) as console, console.cluster.connect("lab", durable=True, manual_ack=True) as lab:
+        readings = await lab.subscribe("n > 0")
+        await lab.publish({"n": 1})
+        (notification,) = await readings.take()
+        console.write_output()
+        assert (await way(console, "lab", 0)).startswith("consumed waiting")
+        await notification.ack()
+        while (said := await way(console, "lab", 0)).startswith("consumed waiting"):
+            await asyncio.sleep(0.01)
+        assert said.startswith("delivered unknown")
+        assert "most likely consumed" in said
+
+
 async def test_searching_further_back_finds_each_publication_once(tmp_path, monkeypatch):
     monkeypatch.setattr(publications, "PAGE_ROWS", 7)
     for part in range(6):
@@ -176,14 +207,17 @@ async def test_try_counts_past_matches_and_stops_listening_by_itself(tmp_path, m
         console.write_output()
         result = await console.ask("try", text="no2>=7")
         assert (result["filter"], result["matching"], result["examined"]) == ("no2 >= 7", 3, 10)
-        assert result["newest"][0]["attributes"] == [["big", "9223372036854775809"], ["no2", "9"]]
+        assert result["newest"][0]["attributes"] == [["no2", "9"], ["big", "9223372036854775809"]]
+        assert await console.ask("try", text=json.dumps(parse("no2 >= 7").to_json())) == result
+        assert "$limit" in (await console.ask("try", 400, text="no2 > $limit"))["error"]
         assert "no2" in (await console.ask("try", text="NO2 > 1"))["misfits"][0]
         assert (await console.ask("try", 400, text="no2 > 1 and )"))["position"] == 12
         headers = {"Authorization": f"Bearer {console.key}"}
         stream = await console.http.post(
-            "/cluster/listen", json={"text": "no2 > 0 then when no2 > 5 per all"}, headers=headers
+            "/cluster/listen", json={"text": "no2 > 0 then when no2 > 5 per all shared"}, headers=headers
         )
         assert json.loads(await stream.content.readline())["count"] == 0
+        assert await roof.conditions() == []
         for n in (1, 6, 7, 1):
             await roof.publish({"no2": n})
         last = json.loads((await stream.content.read()).splitlines()[-1])
@@ -196,7 +230,9 @@ async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
         status = await cluster.admin.status()
     members = {one["layer"]: one for one in status["members"]}
 
-    def findings(now_s, clients=()):
+    calm = {"holding": 0, "behind": 0}
+
+    def findings(now_s, clients=calm):
         return [one["text"] for one in cluster_screen(status, clients, samples, now_s)["findings"]]
 
     members["connection_point"]["counters"] = {"dropped_quota": 5}
@@ -208,11 +244,27 @@ async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
     assert "does not answer" in findings(80, None)[0]
     members["matcher"]["state"] = "lost"
     status["measures"]["layers"]["access_point"]["useful_share_max"] = 0.9
-    assert findings(80, [{"holds_publishers": True}]) == [
+    assert findings(80, {"holding": 1}) == [
         "No answer from 1 matcher.",
         "The busiest access point works 90% of the time.",
         "Publishers are held up by 1 client with a full queue.",
     ]
+
+
+def test_the_size_screen_tells_each_change_with_its_reason_and_the_last_decision():
+    def entry(size, target, **others):
+        layer = LayerDecision(layer="matcher", size=size, target=target, why_not_more="idle", why_not_less="busy")
+        targets = {} if size == target else {"matcher": target}
+        return Entry(decision=Decision(at_s=0, epoch=1, layers=(layer,), targets=targets), since_s=0, **others)
+
+    entries = msgspec.to_builtins([entry(1, 3), entry(3, 3), entry(3, 2, reason="refused"), entry(3, 3)])
+    screen = size_screen([], {"policy": "p", "mode": "auto", "paused": False, "trouble": "", "decisions": entries}, [])
+    assert [(one["what"], one["reasons"]) for one in screen["decisions"]] == [
+        ("All sizes stay", []),
+        ("Matchers 3 → 2", ["idle", "refused"]),
+        ("Matchers 1 → 3", ["busy"]),
+    ]
+    assert [one["why_not_more"] for one in screen["layers"]] == ["", "", "idle", ""]
 
 
 async def test_all_who_look_share_one_question_also_if_the_first_leaves():

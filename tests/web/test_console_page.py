@@ -27,6 +27,7 @@ async def press(page, role, name, key="Enter"):
 
 
 async def check_screen(page):
+    await expect(page.locator("[aria-busy=true]")).to_have_count(0)
     assert await accessibility_findings(page) == []
     assert await page.locator("main img").count() == 0
     await page.set_viewport_size({"width": 320, "height": 800})

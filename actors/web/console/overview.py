@@ -13,8 +13,8 @@ from cluster.admin import Document
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS
 
 LOSSES: Final = {
-    "dropped_oldest": "Notifications dropped from a full queue, the oldest first",
-    "dropped_newest": "Notifications dropped at a full queue, the newest first",
+    "dropped_oldest": "Notifications dropped from a full queue (drop_oldest)",
+    "dropped_newest": "Notifications dropped at a full queue (drop_newest)",
     "dropped_quota": "Notifications beyond a durable session's quota",
     "dead_letters": "Notifications given up after too many deliveries",
     "slow_disconnected": "Clients disconnected for being too slow",
@@ -65,10 +65,8 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
     )
 
 
-def cluster_screen(
-    status: Document, clients: Sequence[Document] | None, samples: Sequence[LoadSample], now_s: float
-) -> Document:
-    """Return the screen Cluster. clients: those for which most waits; None if a connection point did not answer."""
+def cluster_screen(status: Document, clients: Document | None, samples: Sequence[LoadSample], now_s: float) -> Document:
+    """Return the screen Cluster. clients: from `Admin.clients`; None if a connection point did not answer."""
     now, measures = sample_of(status, now_s), status["measures"]
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
@@ -139,13 +137,13 @@ def _slice_findings(status: Document) -> Iterator[Document]:
             yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
 
 
-def _client_findings(clients: Sequence[Document] | None, losses: Counter[str]) -> Iterator[Document]:
+def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator[Document]:
     if clients is None:
         yield {"level": "bad", "text": "A connection point does not answer when it is asked for its clients."}
-    elif holding := sum(client["holds_publishers"] for client in clients):
+    elif holding := clients["holding"]:
         text = f"Publishers are held up by {plural(holding, 'client')} with a full queue."
         yield {"level": "warn", "text": text, "see": "clients"}
-    elif behind := sum(client["behind"] for client in clients):
+    elif behind := clients["behind"]:
         yield {"level": "warn", "text": f"Notifications queue up for {plural(behind, 'client')}.", "see": "clients"}
     for name, count in losses.items():
         see = {"see": "clients?order=dropped"} if name.startswith(("dropped", "dead")) else {}

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
@@ -13,6 +12,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.language.normal import Value
 from cluster.language.printer import literal_text
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE
 
 if TYPE_CHECKING:
     from cluster.output.reader import Log
@@ -35,9 +35,15 @@ class SeenPublication(NamedTuple):
     accepted_us: int = 0
     row: tuple[int, int] | None = None
 
-    def shown(self) -> Document:
-        """Return it for the page. Values and the sequence are text: JavaScript rounds integers beyond 2**53."""
-        names = islice(sorted(self.attributes), ATTRIBUTES_SHOWN)
+    def reaches(self, names: Collection[str]) -> bool:
+        """Tell whether a filter on these attributes can get it: a condition's result needs one that asks for it."""
+        if not self.publisher.startswith(PUBLISHER_PREFIX):
+            return True
+        return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names
+
+    def shown(self, first: Collection[str] = ()) -> Document:
+        """Return it for the page, these attributes first. Numbers are text: JavaScript rounds integers beyond 2**53."""
+        names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {
             "attributes": [(name, _text(self.attributes[name])) for name in names],
             "more": max(len(self.attributes) - ATTRIBUTES_SHOWN, 0),

@@ -126,7 +126,7 @@ class _Console:
                 return {}
             case "status":
                 status = await self._watch.status()
-                return {key: status[key] for key in ("state", "epoch", "lost")}
+                return {key: status[key] for key in ("state", "lost")}
             case "overview":
                 return await self._watch.cluster()
             case "size":
@@ -169,12 +169,14 @@ class _Console:
         if recipients is not None:
             document |= {"recipients": recipients.clients[:RECIPIENTS_SHOWN], "matched_for": len(recipients.clients)}
         if asked.client:
-            document["way"] = await why.way_to(self._admin(), publication, recipients, asked.client, asked.number)
+            document["way"] = await why.way_to(
+                self._admin(), self._config, publication, recipients, asked.client, asked.number
+            )
         return document
 
     async def _listen(self, request: web.Request, login: OperatorLogin | None) -> web.StreamResponse:
         """Stream a filter's live matches as JSON lines. The subscription is that of the user who has logged in."""
-        text = (await _body(request, _Try)).text
+        parsed, rule = trying.read_text((await _body(request, _Try)).text, self._config)
         client_id = f"console-{secrets.token_hex(3)}"
         if login is not None:
             options = {"client_id": f"{login.user}/{client_id}", "user": login.user, "password": login.request.password}
@@ -195,7 +197,7 @@ class _Console:
             with contextlib.suppress(ConnectionError):  # the browser has left
                 await response.prepare(request)
                 try:
-                    await trying.listen(self._site.connect(**options), text, tell)
+                    await trying.listen(self._site.connect(**options), parsed, rule, tell)
                 except KittiwakeError as error:
                     await response.write(msgspec.json.encode({"error": str(error)}) + b"\n")
         return response

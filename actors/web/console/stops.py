@@ -6,10 +6,13 @@ notification is, as long as it remembers (`cluster/verdict.py`). A stop for whic
 
 from __future__ import annotations
 
+import base64
 from typing import Final, Literal, NamedTuple
 
 from actors.web.console.publications import Recipients, SeenPublication
 from cluster.admin import Document
+from cluster.language.encoding import decode_normal
+from cluster.language.normal import Near
 
 STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 
@@ -29,14 +32,40 @@ class Way(NamedTuple):
         return {"stops": list(zip(STOPS, states, strict=True)), "state": self.state, "text": self.text}
 
 
-def way_of(publication: SeenPublication, recipients: Recipients | None, client_id: str, why: Document) -> Way:
-    """Return the way to one subscription of a client. recipients: None without a row. why: from `Admin.why`."""
+def way_of(
+    publication: SeenPublication, recipients: Recipients | None, client_id: str, why: Document, client: Document | None
+) -> Way:
+    """Return the way to one subscription of a client.
+
+    recipients: None without a row. why: from `Admin.why`. client: from `Admin.clients`; None if it is not there.
+    """
     traced = _by_trace(publication, why)
     if traced is not None:
         return traced
-    if recipients is not None:
-        return _by_row(publication, recipients, client_id, why)
-    return _by_verdict(publication, why)
+    if why["matches"] and not publication.reaches(_names(why)):
+        return Way("matched", "ended", "It is the result of a condition. Only filters that name `condition` get those.")
+    if recipients is None:
+        return _by_verdict(publication, why)
+    subscription = (why.get("subscriber") or {}).get("subscription")
+    if subscription is not None and subscription["id"] in recipients.subscriptions:
+        return _without_trace(subscription, client)
+    return _by_row(publication, recipients, client_id, why)
+
+
+def _names(why: Document) -> set[str]:
+    """Return the attributes that the subscription's filter asks for."""
+    form = decode_normal(base64.b64decode(why["subscriber"]["subscription"]["normal_form"]))
+    return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, Near)}
+
+
+def _without_trace(subscription: Document, client: Document | None) -> Way:
+    """Return the way of a publication that has matched, and that the connection point does not remember."""
+    if client is None or not client["durable"] or "rule" in subscription:
+        return Way("queued", "unknown", "It matched. The connection point has no record of what became of it.")
+    text = "It matched and has left the durable queue, which keeps no record of that."
+    if client["dropped"]:
+        return Way("delivered", "unknown", f"{text} It was consumed, or is among {client['dropped']:,} dropped.")
+    return Way("delivered", "unknown", f"{text} No drop is counted for this session, so it was most likely consumed.")
 
 
 def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
@@ -55,7 +84,9 @@ def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
         case "dropped":
             return Way("queued", "ended", f"It was dropped from the client's queue by the policy {trace['reason']}.")
         case "folded":
-            return Way("queued", "ended", f"The subscription's rule took it and told nothing: {trace['detail']}.")
+            return Way(
+                "queued", "ended", f"The subscription's rule took it, and no result is recorded: {trace['detail']}."
+            )
         case _:
             return Way("delivered", "waiting", f"It waits in a queue of {subscriber['queued']:,}{_delay(subscriber)}.")
 
@@ -69,10 +100,8 @@ def _delay(subscriber: Document) -> str:
 
 
 def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str, why: Document) -> Way:
+    """Return the way of a publication whose row does not name this subscription."""
     subscription = (why.get("subscriber") or {}).get("subscription")
-    if subscription is not None and subscription["id"] in recipients.subscriptions:
-        text = "It matched. The connection point no longer remembers what became of it."
-        return Way("queued", "unknown", text)
     is_later = subscription is not None and (subscription["asked_us"] or 0) > publication.accepted_us
     if client_id in recipients.clients:
         if subscription is None or is_later or why["matches"]:

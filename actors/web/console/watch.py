@@ -69,7 +69,7 @@ class ClusterWatch:
         """Return the screen Cluster."""
         status, clients = await self.status(), None
         with contextlib.suppress(KittiwakeError):  # the screen matters most when a connection point hangs
-            clients = (await self._clients("", "waiting"))["clients"]
+            clients = await self._clients("", "waiting")
         return cluster_screen(status, clients, self._samples, time.time())
 
     async def size(self) -> Document:
@@ -89,5 +89,8 @@ class ClusterWatch:
         return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
 
     async def _clients(self, prefix: str, order: str) -> Document:
-        # Kept longer than other answers: each connection point goes through all its sessions for it.
-        return await self._answers.get((prefix, order), lambda: self._admin().clients(prefix, order), 2 * FRESH_S)
+        # Each connection point goes through all its sessions for this, about 2 ms a thousand: with many, ask seldom.
+        status = await self.status()
+        thousands = max(status["sessions"], status["durable_sessions"]) / 1000
+        keep_s = FRESH_S * min(max(thousands, 2), 20)
+        return await self._answers.get((prefix, order), lambda: self._admin().clients(prefix, order), keep_s)

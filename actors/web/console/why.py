@@ -7,7 +7,7 @@ import json
 import math
 import shlex
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -15,14 +15,12 @@ import msgspec
 from actors.commands.why import NoAnswer, read_publication
 from actors.web.console.publications import Recipients, SeenPublication, pages_backwards
 from actors.web.console.stops import way_of
-from actors.web.console.trying import filter_limits
+from actors.web.console.trying import read_text
 from actors.web.output import in_turns
 from cluster.admin import Admin, Document
 from cluster.client.attributes import AttributePacker, Limits
 from cluster.config import Config
-from cluster.errors import FilterError, RejectedError
-from cluster.folding.subscription import read_subscription
-from cluster.language import parse
+from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK, subscription_id
 
 FOUND_MAX = 20
@@ -55,12 +53,14 @@ async def find(text: str, before: Mapping[int, int], config: Config) -> Document
     Raises:  FilterError, RejectedError for the text; OutputError.
     """
     given = pasted(text, config) if text.lstrip().startswith("{") else None
-    is_wanted = _matches(text, config) if given is None else _equals(given)
+    parsed, rule = read_text(text if given is None and text.strip() else "true", config)
+    if rule is not None:
+        raise FilterError("a search takes a filter without a rule behind 'then'")
     found: list[SeenPublication] = []
     stopped, examined, until_s = dict(before), 0, math.inf
 
     def answer(go_on: Mapping[int, int] | None) -> Document:
-        shown = [one.shown() for one in sorted(found, key=lambda one: -one.accepted_us)]
+        shown = [one.shown(parsed.attributes) for one in sorted(found, key=lambda one: -one.accepted_us)]
         return {"found": shown, "examined": examined, "before": go_on, "pasted": given and given.shown()}
 
     async for page, _ in pages_backwards(config, before):
@@ -70,34 +70,37 @@ async def find(text: str, before: Mapping[int, int], config: Config) -> Document
             slot, offset = publication.row
             stopped[slot] = offset
             examined += 1
-            if is_wanted(publication):
+            if parsed.matches(publication.attributes) if given is None else _is_same(given, publication):
                 found.append(publication)
             if len(found) >= FOUND_MAX or time.monotonic() > until_s:
                 return answer(stopped)
     return answer(None)
 
 
-def _matches(text: str, config: Config) -> Callable[[SeenPublication], bool]:
-    parsed = parse(text if text.strip() else "true", filter_limits(config))
-    return lambda one: parsed.matches(one.attributes)
-
-
-def _equals(given: SeenPublication) -> Callable[[SeenPublication], bool]:
-    name = (given.publisher, given.sequence)
-    return lambda one: one.attributes == given.attributes and name in (("", 0), (one.publisher, one.sequence))
+def _is_same(given: SeenPublication, row: SeenPublication) -> bool:
+    if given.publisher and (given.publisher, given.sequence) != (row.publisher, row.sequence):
+        return False
+    return given.attributes == row.attributes
 
 
 async def way_to(
-    admin: Admin, publication: SeenPublication, recipients: Recipients | None, client_id: str, number: int | None
+    admin: Admin,
+    config: Config,
+    publication: SeenPublication,
+    recipients: Recipients | None,
+    client_id: str,
+    number: int | None,
 ) -> Document:
     """Return the publication's way to a client, and its filter explained predicate by predicate.
 
     number: the client's number of a subscription; None for one that has matched, else the one nearest to matching.
     """
-    listed = (await admin.clients(client_id, "name", 1))["clients"]
-    client = listed[0] if listed and listed[0]["client_id"] == client_id else None
+    listed = await admin.clients(client_id, "name", 1)
+    client = next((one for one in listed["clients"] if one["client_id"] == client_id), None)
+    if client is None and listed["missing"]:
+        raise KittiwakeError(f"the client may be at {', '.join(listed['missing'])}, which cannot be asked now")
     if number is None:
-        number = 0 if client is None else await _likeliest(client, publication, recipients)
+        number = 0 if client is None else await _likeliest(client, publication, recipients, config)
     attributes, publisher, sequence, _, _ = publication
     who: Document = {"client_id": client_id}
     if client is not None:  # by its id the coordinator finds only a client that is connected
@@ -105,7 +108,7 @@ async def way_to(
     why = await admin.why(attributes, **who, publisher=publisher, sequence=sequence)
     subscription = (why.get("subscriber") or {}).get("subscription")
     return {
-        **way_of(publication, recipients, client_id, why).shown(),
+        **way_of(publication, recipients, client_id, why, client).shown(),
         "number": number,
         "client": client,
         "explanation": why["explanation"],
@@ -113,19 +116,23 @@ async def way_to(
     }
 
 
-async def _likeliest(client: Document, publication: SeenPublication, recipients: Recipients | None) -> int:
+async def _likeliest(
+    client: Document, publication: SeenPublication, recipients: Recipients | None, config: Config
+) -> int:
     for subscription in () if recipients is None else recipients.subscriptions:
         if subscription >> SUBSCRIPTION_BITS == client["client"]:
             return subscription & SUBSCRIPTION_MASK
-    ranked = [(_distance(one["filter"], publication), int(one["number"])) async for one in in_turns(client["filters"])]
+    ranked = [
+        (_distance(one["filter"], publication, config), int(one["number"])) async for one in in_turns(client["filters"])
+    ]
     return min(ranked)[1] if ranked else 0
 
 
-def _distance(text: str, publication: SeenPublication) -> tuple[float, int]:
+def _distance(text: str, publication: SeenPublication, config: Config) -> tuple[float, int]:
     """Return how many predicates keep a filter from matching, and how many of these are unknown rather than false."""
     try:
-        failing = parse(read_subscription(text)[0]).explain(publication.attributes).to_change()
-    except FilterError:  # cut off, in JSON form, or with names that only its connection point can resolve
+        failing = read_text(text, config)[0].explain(publication.attributes).to_change()
+    except FilterError:  # cut off, or with values of the client's context
         return math.inf, 0
     return len(failing), sum(one.value is None for one in failing)
 

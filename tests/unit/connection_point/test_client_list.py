@@ -33,7 +33,7 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
         clients = cluster.admin.clients
         assert column(await clients(), "waiting") == [("lab", 8), ("lab/slow", 6), ("roof", 0)]
         assert column(await clients(order="dropped", top=1), "dropped") == [("lab/slow", 4)]
-        assert (await clients(top=1))["total"] == 3
+        assert (await clients(top=1)).items() >= {"total": 3, "behind": 1, "holding": 0}.items()
         assert column(await clients("r"), "published") == [("roof", 10)]
         exact, longer = (await clients("lab", "name"))["clients"]
         assert (exact["connected"], exact["durable"], longer["connection_point"]) == (False, True, 1)
@@ -69,8 +69,9 @@ def test_a_connection_point_that_cannot_be_asked_is_named():
         Peer(CONNECTION_POINT, 0),
         Peer(CONNECTION_POINT, 1),
     )
+    nobody = {"total": 0, "behind": 0, "holding": 0, "clients": []}
     (at_once,) = questions.ask_for_clients(operator, b"", {lost: "lost"}, 0)
     (asked,) = questions.ask_for_clients(operator, b"", {lost: "lost", there: None}, 0)
-    (later,) = questions.answered(there, Explained(asked.message.question, b'{"total": 0, "clients": []}'))
+    (later,) = questions.answered(there, Explained(asked.message.question, msgspec.json.encode(nobody)))
     for sent in (at_once, later):
-        assert msgspec.json.decode(sent.message.document) == {"total": 0, "clients": [], "missing": [str(lost)]}
+        assert msgspec.json.decode(sent.message.document) == nobody | {"missing": [str(lost)]}

@@ -1,5 +1,6 @@
-// <time-chart .lines=${...}>: two lines over time, the first filled and the second dashed, drawn by uPlot.
+// A chart of two lines over time, the first filled and the second dashed, drawn by uPlot.
 
+import { html } from "../vendor/lit-html.js";
 import uPlot from "../vendor/uplot.js";
 import { clock, compact, percent } from "./parts.js";
 
@@ -56,11 +57,11 @@ class TimeChart extends HTMLElement {
     return {
       width: this.clientWidth,
       height: HEIGHT,
-      legend: { live: false },
+      legend: { show: false },
       cursor: { show: false },
       scales: { share: { range: [0, 1] }, rate: { range: fromZero }, slices: { range: fromZero } },
       axes: [
-        { ...axis, size: 24, space: 90, grid: { show: false }, values: labels((time) => clock(time).slice(-8)) },
+        { ...axis, size: 24, space: 70, grid: { show: false }, values: labels((time) => clock(time).slice(-8)) },
         ...[...new Set(lines.map((line) => line.scale))].map((scale, place) => ({
           ...axis,
           scale,
@@ -68,7 +69,7 @@ class TimeChart extends HTMLElement {
           space: 24,
           values: labels(format(scale)),
           grid: { show: !place, stroke: colour("--line"), width: 1 },
-          ...(place ? { side: 1, size: 24, incrs: [1, 2, 5, 10, 20, 50, 100, 500] } : {}),
+          ...(place ? { side: 1, stroke: colour("--warn"), size: 24, incrs: [1, 2, 5, 10, 20, 50, 100, 500] } : {}),
         })),
       ],
       series: [
@@ -87,3 +88,8 @@ class TimeChart extends HTMLElement {
 }
 
 customElements.define("time-chart", TimeChart);
+
+/** @param {string} spoken what a screen reader says in its place @param {number[]} times @param {Line[]} lines */
+export const chartView = (spoken, times, ...lines) => html`
+  <time-chart role="img" aria-label=${spoken} .lines=${[times, ...lines]}></time-chart>
+  <p class="legend" aria-hidden="true">${lines.map(({ label }) => html`<span>${label}</span>`)}</p>`;

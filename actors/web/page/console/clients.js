@@ -5,6 +5,8 @@ import { choose, chosen, link } from "./address.js";
 import { capital, commandView, count, failureView, plural, share, typed } from "./parts.js";
 import { Query } from "./session.js";
 
+/** A client is slow if it has not consumed what it gets in so many seconds. */
+const SLOW_S = 10;
 const ORDERS = ["waiting", "dropped", "rate", "name"];
 const NUMBERS = Object.entries({
   waiting: "Waiting",
@@ -79,11 +81,12 @@ function rowView(client) {
 }
 
 /** Return a colour and a few words. @param {any} client */
-function stateOf({ holds_publishers, connected, reads, behind, subscriptions }) {
+function stateOf({ holds_publishers, connected, reads, behind, waiting, notifications_per_s, subscriptions }) {
   if (holds_publishers) return ["bad", "holds up publishers"];
   if (!connected) return ["", "not connected"];
   if (!reads) return ["bad", "does not read"];
   if (behind) return ["warn", "behind"];
+  if (notifications_per_s != null && waiting > SLOW_S * Math.max(notifications_per_s, 1)) return ["warn", "slow to consume"];
   return subscriptions ? ["good", "keeps up"] : ["", "no subscription"];
 }
 

@@ -76,9 +76,9 @@ function health() {
   if (paused) return ["warn", "updates paused"];
   if (status.failure) return ["bad", `no answer since ${clock(silentSinceS)}`];
   if (!status.data) return ["", "connecting"];
-  const { state, lost, epoch } = status.data;
+  const { state, lost } = status.data;
   if (lost) return ["bad", `${state}, ${lost} lost`];
-  return state === "serving" ? ["good", `serving, view ${epoch}`] : ["warn", state];
+  return [state === "serving" ? "good" : "warn", state];
 }
 
 function controls() {

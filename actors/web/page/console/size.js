@@ -1,7 +1,7 @@
 // The screen Size: the last hour of load and slices, and the autoscaler's reasons.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import "./chart.js";
+import { chartView } from "./chart.js";
 import { clock, commandView, count, failureView, layerName, operationView, percent, plural } from "./parts.js";
 import { Query } from "./session.js";
 
@@ -16,17 +16,18 @@ export const refresh = () => size.load();
 export function view() {
   if (!size.data) return failureView(size);
   const { times, publications_per_s, notifications_per_s, layers, autoscaler, decisions, operations } = size.data;
-  const load = [
+  const load = chartView(
+    `Publications a second: ${course(publications_per_s, count)}`,
     times,
     { label: "Publications a second", scale: "rate", values: publications_per_s },
     { label: "Notifications a second", scale: "rate", values: notifications_per_s },
-  ];
+  );
   const busiest = [...layers].sort((one, other) => total(other.use) - total(one.use))[0];
   return html`
     ${size.failure ? failureView(size) : answerView(autoscaler)}
     <section class="card stack">
       <h2>Load since ${clock(times[0])}</h2>
-      <time-chart role="img" aria-label="Publications a second: ${course(publications_per_s, count)}" .lines=${load}></time-chart>
+      ${load}
     </section>
     <div class="columns four wide">${layers.map(layerView)}</div>
     <div class="columns">
@@ -60,15 +61,17 @@ function answerView(autoscaler) {
 
 /** @param {any} layer */
 function layerView({ layer, slices, use, why_not_more, why_not_less }) {
-  const lines = [
+  const isLeftAlone = size.data.decisions.length && !why_not_more && !why_not_less;
+  const chart = chartView(
+    `Slices: ${course(slices, count)}. Busiest in use: ${course(use, percent)}`,
     size.data.times,
     { label: "Busiest in use", scale: "share", values: use },
     { label: "Slices", scale: "slices", values: slices },
-  ];
-  const spoken = `Slices: ${course(slices, count)}. Busiest in use: ${course(use, percent)}`;
+  );
   return html`<section class="card stack">
     <h2>${plural(slices.at(-1), layerName(layer))}</h2>
-    <time-chart role="img" aria-label=${spoken} .lines=${lines}></time-chart>
+    ${chart}
+    ${isLeftAlone ? html`<p class="muted">The autoscaler's last decision does not concern this layer.</p>` : nothing}
     <dl>
       ${why_not_more ? html`<dt>Why not more?</dt><dd>${why_not_more}</dd>` : nothing}
       ${why_not_less ? html`<dt>Why not fewer?</dt><dd>${why_not_less}</dd>` : nothing}
