@@ -269,7 +269,7 @@ class Flow(Settings, frozen=True):
     queue_bytes: Positive = 4 << 20
     stall_ms: Positive = 30_000
     batch_publications: Positive = 1024
-    gather_ms: Annotated[int, Meta(ge=0, le=30)] = 10
+    gather_ms: Annotated[int, Meta(ge=0, le=30)] = 8
 
 
 class Durable(Settings, frozen=True):
