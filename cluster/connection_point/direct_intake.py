@@ -2,7 +2,8 @@
 
 On the general path a packet becomes a frame, which is encoded, waits for its client's turn, and is decoded and checked.
 For a device that sends one small reading at a time, that costs three times as much as all the rest. The direct path
-is open while nothing of the client waits; credit and permissions apply on both.
+is open while nothing of the client waits; credit and permissions apply on both. A subscriber that keeps up reports
+what it has taken in the same way.
 """
 
 from __future__ import annotations
@@ -36,6 +37,15 @@ class DirectIntake:
             return False  # the general path refuses it too, and ends the connection
         session.publications.asks_for_credit = True
         return True
+
+    def consumed(self, count: int) -> bool:
+        """Take the count of a Consumed frame, if nothing waits for the credit that it frees; else return False."""
+        session = self._connection.session
+        if session is None or session.durable is not None or self._connection.paused:
+            return False
+        if session.outbox.queued or session.subscriptions.serving or session.holds or session.folds:
+            return False
+        return session.outbox.flight.consume(count)
 
     def ask_for_credit(self) -> None:
         """Have the client told of all acknowledgements, as it has run out of credit."""

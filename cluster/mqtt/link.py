@@ -50,10 +50,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DirectPath(Protocol):
-    """Takes a publication at less cost than `Link.to_broker`; see `connection_point/direct_intake.py`."""
+    """Takes the most frequent frames at less cost than `Link.to_broker`; see `connection_point/direct_intake.py`."""
 
     def publish(self, frame: Publish, now_us: int) -> bool:
         """Take a frame; return False if that is not possible at the moment."""
+        ...
+
+    def consumed(self, count: int) -> bool:
+        """Take the count of a Consumed frame; return False if that is not possible at the moment."""
         ...
 
     def ask_for_credit(self) -> None:
@@ -67,7 +71,7 @@ class Link:
     version:   of MQTT. client_id: under which others know the client.
     now_us:    microseconds since 1970.
     to_broker: frames for the connection point; to_client: bytes for the client. Whoever carries them takes them out.
-    direct:    takes single publications in place of to_broker; None where there is no such path.
+    direct:    takes some frames in place of to_broker; None where there is no such path.
     is_over:   the translation has ended the connection; nothing more is read or written.
     limit:     the longest packet that the client takes; 0 for any.
     explains:  the client wants to know in words what was wrong.

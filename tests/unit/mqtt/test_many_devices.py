@@ -116,6 +116,7 @@ def all_received(seed):
 def test_the_direct_paths_change_nothing_that_clients_get(seed, monkeypatch):
     direct = all_received(seed)
     monkeypatch.setattr(DirectIntake, "publish", lambda *_: False)
+    monkeypatch.setattr(DirectIntake, "consumed", lambda *_: False)
     monkeypatch.setattr(Delivering, "_send_plain", lambda *_: False)
     assert len(direct[0][0]) > 50
     assert direct == all_received(seed)
