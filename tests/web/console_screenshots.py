@@ -95,6 +95,7 @@ async def screens(page):
     await expect(main).to_contain_text("Matchers 1 → 2 done")
     await expect(main).to_contain_text("dropped at a full queue")
     await asyncio.sleep(3)  # the new matcher has rates after two reports
+    await expect(main).to_contain_text("99% within")
     yield "cluster"
     await tabs.get_by_text("Clients").click()
     await expect(main).to_contain_text("The busiest subscriptions")

@@ -249,6 +249,8 @@ async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
         "The busiest access point works 90% of the time.",
         "Publishers are held up by 1 client with a full queue.",
     ]
+    members["connection_point"] |= {"incarnation": 99, "counters": {}}
+    assert findings(80)[-1].startswith("Connection point 0 was restarted")
 
 
 def test_the_size_screen_tells_each_change_with_its_reason_and_the_last_decision():

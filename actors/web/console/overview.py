@@ -33,6 +33,7 @@ class LoadSample(NamedTuple):
 
     slices, use: by layer, how many slices there are, and the share of time in which the busiest one works.
     losses:      the counters of LOSSES, by counter, slot and incarnation.
+    incarnations: of the connection points, by slot; None for one that is starting.
     """
 
     at_s: float
@@ -41,12 +42,13 @@ class LoadSample(NamedTuple):
     slices: Counter[str]
     use: dict[str, float | None]
     losses: Counter[tuple[str, int, int]]
+    incarnations: dict[int, int | None]
 
 
 def sample_of(status: Document | None, at_s: float) -> LoadSample:
     """Return what is remembered of a status."""
     if status is None:
-        return LoadSample(at_s, None, None, Counter(), {}, Counter())
+        return LoadSample(at_s, None, None, Counter(), {}, Counter(), {})
     layers = status["measures"]["layers"]
     losses = {
         (name, member["slot"], member["incarnation"]): count
@@ -62,6 +64,7 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
         Counter(member["layer"] for member in status["members"]),
         {layer: measures["useful_share_max"] for layer, measures in layers.items()},
         Counter(losses),
+        {one["slot"]: one.get("incarnation") for one in status["members"] if one["layer"] == CONNECTION_POINT},
     )
 
 
@@ -70,7 +73,7 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
     now, measures = sample_of(status, now_s), status["measures"]
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
-    findings = [*_slice_findings(status), *_client_findings(clients, recent)]
+    findings = [*_slice_findings(status), *_restart_findings(earlier, now), *_client_findings(clients, recent)]
     return {
         "findings": sorted(findings, key=lambda finding: finding["level"] != "bad"),
         "publications_per_s": now.publications_per_s,
@@ -135,6 +138,14 @@ def _slice_findings(status: Document) -> Iterator[Document]:
             yield {"level": "bad", "text": f"No answer from {plural(lost, words)}."}
         elif use > OVERLOADED:
             yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
+
+
+def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
+    """Yield the connection points that were restarted. No counter has what was lost with them."""
+    for slot, incarnation in earlier.incarnations.items():
+        if incarnation is not None and now.incarnations.get(slot) not in (None, incarnation):
+            missed = "Its clients without a durable session have missed what came meanwhile."
+            yield {"level": "warn", "text": f"Connection point {slot} was restarted in the last minute. {missed}"}
 
 
 def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator[Document]:

@@ -31,7 +31,7 @@ export function view() {
     <div class="columns four">
       ${figure("Publications a second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
       ${figure("Notifications a second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
-      ${figure("Delay, median", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "nothing delivered just now")}
+      ${figure("Delay, median", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "not measured just now")}
       ${figure("Clients", count(clients), plural(durable_sessions, "durable session"))}
     </div>
     <div class="card">

@@ -59,7 +59,7 @@ export function failureView({ failure, answered, data }) {
   if (!failure) return nothing;
   const { error, position } = failure;
   return html`<div class="failure" role="alert">
-    <p>${error}${data ? ". This is the last answer." : ""}</p>
+    <p>${error}${data ? ". What you see is its last answer." : ""}</p>
     ${position == null ? nothing : marked([...answered.text], position)}
   </div>`;
 }
