@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
+from collections.abc import Collection
 from itertools import repeat
 
 import msgspec
@@ -352,9 +353,7 @@ class Delivery:
             return self.notify_told(frame, counted=True)
         doubles = self.watermarks.take(of_run, sequences)
         if self._served_in_context.numbers:
-            for place, one in enumerate(split(frame)):
-                if not doubles or place not in doubles:
-                    self._served_in_context.note(decode_numbers(one.numbers), one.run[:2], one.sequence)
+            return self._notify_singly(frame, doubles or ())
         if doubles:
             self.pass_over(len(doubles))
             of_run, sequences, lengths, matches, numbers, payload = without(
@@ -365,6 +364,14 @@ class Delivery:
         if self._alone is not None:
             return self._notify_alone(of_run, sequences, lengths, matches, numbers, payload)
         return self._notify_many(of_run, sequences, lengths, matches, numbers, payload)
+
+    def _notify_singly(self, frame: Notify, doubles: Collection[int]) -> set[Inbox]:
+        self.pass_over(len(doubles))
+        touched: set[Inbox] = set()
+        for place, one in enumerate(split(frame)):
+            if place not in doubles:
+                touched |= self.deliver(one.run, one.sequence, one.payload, one.numbers, counted=True)
+        return touched
 
     def _notify_alone(
         self,
@@ -510,11 +517,7 @@ class Delivery:
         for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
             payload = frame.payload[at : at + length]
             at += length
-            if frame.number in self._served_in_context.numbers:
-                is_new = not self._served_in_context.has(frame.number, run[:2], sequence)
-            else:
-                is_new = served is None or served.take(run[:2], sequence)
-            if is_new:
+            if served is None or frame.number in self._served_in_context.numbers or served.take(run[:2], sequence):
                 touched |= self.deliver(run, sequence, payload, number, counted=counted, initial=True)
             elif counted:
                 self.pass_over()
@@ -577,9 +580,13 @@ class Delivery:
         """Put one notification into its inboxes; return them. counted: it came on the present connection's credit."""
         if self._stale:
             self._derive()
+        if self._served_in_context.numbers and facts is None:
+            new = [one for one in decode_numbers(numbers) if self._served_in_context.take(one, run[:2], sequence)]
+            if not new:
+                self.pass_over(counted)
+                return set()
+            numbers = struct.pack(f"<{len(new)}I", *new)
         ids, inboxes, _ = self._look_up(numbers)
-        if self._served_in_context.numbers:
-            self._served_in_context.note(ids, run[:2], sequence)
         chosen = list(inboxes) if self.wide is None else [self.wide]
         holders = sum(not inbox.aside for inbox in chosen) if counted else 0
         if not holders:

@@ -14,7 +14,6 @@ For these, the last NOTIFICATIONS_KEPT notifications are remembered one by one (
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
 
 from cluster.wire.sequences import Key, Watermarks
 
@@ -58,13 +57,13 @@ class ServedInContext:
         self.numbers: set[int] = set()
         self._had: OrderedDict[tuple[int, Key, int], None] = OrderedDict()
 
-    def has(self, number: int, publisher: Key, sequence: int) -> bool:
-        """Tell whether a subscription is known to have had a publication."""
-        return (number, publisher, sequence) in self._had
-
-    def note(self, numbers: Iterable[int], publisher: Key, sequence: int) -> None:
-        """Note a notification for these subscriptions."""
-        for number in self.numbers.intersection(numbers):
-            self._had[number, publisher, sequence] = None
-            if len(self._had) > NOTIFICATIONS_KEPT:
-                self._had.popitem(last=False)
+    def take(self, number: int, publisher: Key, sequence: int) -> bool:
+        """Note a notification for any subscription, valid or live; return False if it is known to have had it."""
+        if number not in self.numbers:
+            return True
+        key = number, publisher, sequence
+        is_new = key not in self._had
+        self._had[key] = None
+        if len(self._had) > NOTIFICATIONS_KEPT:
+            self._had.popitem(last=False)
+        return is_new

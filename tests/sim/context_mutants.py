@@ -70,4 +70,4 @@ def nothing_valid_for_a_new_context(replace: Replace) -> None:
 
 @mutant("a new connection brings again what was valid in the context", seeds=40, scenario="context")
 def valid_in_context_given_again(replace: Replace) -> None:
-    replace(ServedInContext, "has", lambda *_: False)
+    replace(ServedInContext, "take", lambda *_: True)

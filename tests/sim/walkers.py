@@ -106,6 +106,8 @@ class Walker(Program):
             for session in self.sessions:
                 self._check_live(session, one)
             is_valid = one.valid_for_ms == UNTIL_UNPUBLISHED and one.withdrawal == NEVER != one.acknowledged
+            # One that its connection point lost unacknowledged cannot be found until its publisher has sent it again.
+            is_valid = is_valid and (is_calm or one.transmissions == 1)
             if is_valid and self.protocol.requests.knows(VALID) and not self.ended and self._is_permitted(one):
                 require(self._has_had(one) or VALID not in last.matching(one), f"{self.name} lacks valid #{one.number}")
 

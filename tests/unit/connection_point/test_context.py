@@ -219,6 +219,18 @@ async def test_caught_up_returns_what_a_change_of_context_brings():
 
 
 @conversation
+async def test_what_waits_in_the_queue_after_a_reconnect_does_not_come_twice():
+    async with LocalCluster() as cluster, cluster.connect(receive_window=1, **QUICK) as me:
+        await me.set_context(north(0))
+        around = await me.subscribe(AROUND, initial="valid")
+        cut(cluster, me)
+        await publish(me, 1, 2, 3, valid_for=600)
+        await me.set_context(north(10))
+        await publish(me, 4)
+        assert await take(around, 4) == [1, 2, 3, 4]
+
+
+@conversation
 async def test_what_stays_in_view_is_not_given_again_though_it_is_forgotten(monkeypatch):
     monkeypatch.setattr(filters, "REMEMBERED", 1)
     async with LocalCluster() as cluster, durable(cluster) as me:
