@@ -141,8 +141,11 @@ def _narrowed(definition: Definition) -> Tree:
         parts += [member_of(NAME_ATTRIBUTE, definition.of), Not(member_of("what", NOTICES))]
         if is_restricted:
             parts.append(comparison(SCOPE_ATTRIBUTE, "==", scope_of(definition.receives)))
-    elif is_restricted:
-        parts.append(tree_of_text(definition.receives))
+    else:
+        # The matchers must not find its own results for it: with a full queue they would wait for themselves.
+        parts.append(tree_of_text(f"missing {SCOPE_ATTRIBUTE}"))
+        if is_restricted:
+            parts.append(tree_of_text(definition.receives))
     return all_of(parts)
 
 

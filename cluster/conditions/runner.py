@@ -95,6 +95,7 @@ class ConditionRunner:
                 return [*self._settle(frame.upto), *self._publish()]
             case frames.Ping():
                 # Not Pong, which promises that nothing acknowledged is sent again: after a crash it may be.
+                # Settle also keeps a condition that waits for a slow subscriber from being ended as slow itself.
                 return [frames.Settle(b"", b"")]
             case _:
                 pass
@@ -113,6 +114,8 @@ class ConditionRunner:
                 self.report = ConditionReport(self.definition.name, self.definition.generation, "lost")
             if self.report is not None and self.report.outcome != "running":
                 return
+            if not facts.number:
+                continue  # each connection is told again that the rule has ended; the first such result is still queued
             publication = self._writer.write(facts, payload, frame.runs[run][2], now_us)
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             self._waiting.append(QueuedResult(facts.number, position, publication, failure))

@@ -18,7 +18,6 @@ from cluster.connection_point.shared import Shared
 from cluster.connection_point.sweep import PASS_MS, Sweep
 from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
 from cluster.messages.ids import SESSION_MASK
-from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye
@@ -75,10 +74,10 @@ class Connections:
         self._shared.connections[number] = self._waiting[number] = connection
         self._shared.counters["connections"] = len(self._shared.connections)
 
-    def open_inside(self, number: int, permission: Permission) -> Connection:
+    def open_inside(self, number: int) -> Connection:
         """Return a new connection without a socket, for a client inside the connection point. No limit refuses it."""
         now_ms = self._shared.now_ms
-        connection = Connection(number, FrameReader(0), now_ms, now_ms, permission=permission, checked_ms=now_ms)
+        connection = Connection(number, FrameReader(0), now_ms, now_ms, checked_ms=now_ms)
         self._shared.connections[number] = connection
         self._shared.counters["connections"] = len(self._shared.connections)
         return connection

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.conditions.definition import shared_name
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
@@ -57,6 +58,10 @@ class FilterJudge:
         if form == encode_normal(NOTHING):
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
             self._shared.write(session, frames.Refused(frame.request, "context", reason, None, None))
+            return JUDGE_US
+        if shared_name(form):
+            reason = f"subscription {frame.number} gets the results of a shared rule, and no readings"
+            self._shared.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
             return JUDGE_US
         self._waiting.append((session, session.connection, frame.request, form))
         if self._seen_ms is not None and self._shared.now_ms - self._seen_ms <= FRESH_MS:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from cluster.conditions.definition import shared_definition, shared_form
+from cluster.conditions.definition import shared_definition, shared_form, shared_name
 from cluster.config import Config
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.context.filters import Filing
@@ -29,7 +29,7 @@ from cluster.connection_point.guard import CLOCKS_US, Guard
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
-from cluster.folding.subscription import is_shared
+from cluster.folding.subscription import is_shared, read_subscription
 from cluster.language import encode_normal
 from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
@@ -77,10 +77,11 @@ class ReceivePermissions:
         if session.context_filters is not None and number in session.context_filters.by_number:
             exact = Filing(session.context_filters.exact(number))
             return encode_normal(exact.form(EVERYTHING_ALLOWED, self.limits) or NOTHING)
-        if session.permission.unrestricted_receive:
+        if session.permission.unrestricted_receive and not shared_name(form):
             return form
         try:
-            return encode_normal(read_filter(session.spelling(number), self.limits).normal_form)
+            filter, _ = read_subscription(session.spelling(number), self.limits)
+            return encode_normal(read_filter(filter, self.limits).normal_form)
         except FilterError:
             return form
 

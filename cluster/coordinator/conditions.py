@@ -180,7 +180,7 @@ class ConditionKeeper:
         started_ms, self._started_ms = self._started_ms, {}
         load: dict[Peer, int] = {}
         for one in list(self._list.by_name.values()):
-            if one.state in ("paused", "failed") or shared.sessions.kept_at(PUBLISHER_PREFIX + one.name):
+            if one.is_stopped or shared.sessions.kept_at(PUBLISHER_PREFIX + one.name):
                 continue
             if one.state == "running":
                 self._list.reported(ConditionReport(one.name, one.generation, "lost"))

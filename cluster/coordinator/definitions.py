@@ -39,7 +39,7 @@ class DefinitionList:
             wanted = replace(wanted, receives=permission.receives, role=wanted.role if is_guest else "")
         former = self.by_name.get(wanted.name)
         if former is not None and _is_same(former, wanted):
-            if former.state in ("failed", "paused"):
+            if former.is_stopped:
                 self._begin(former if former.kind == "configured" else wanted)
             return
         if former is None:
@@ -99,7 +99,7 @@ class DefinitionList:
                 self.discard(former.name)
         for name in self._config.conditions:
             wanted, known = self._config.definition(name), self.by_name.get(name)
-            if known is None or not _is_same(known, wanted) or known.state in ("failed", "paused"):
+            if known is None or not _is_same(known, wanted) or known.is_stopped:
                 self._begin(wanted)
             elif known.kind != "configured":
                 self._put(replace(known, kind="configured", user="", role=""))

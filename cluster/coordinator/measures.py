@@ -54,6 +54,8 @@ class ClusterMeasures:
             "view_epoch": observed.epoch,
             "transition_running": int(observed.changing),
             "coordinator_sessions": len(shared.sessions),
+            "conditions": len(shared.memory.conditions),
+            "conditions_stopped": sum(one.is_stopped for one in shared.memory.conditions.values()),
             "users_failed": int(bool(shared.users_failed)),
         }
         for layer in DATA_LAYERS:

@@ -39,6 +39,11 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     reason: str = ""
 
     @property
+    def is_stopped(self) -> bool:
+        """Whether it is paused or has failed; then it has no session."""
+        return self.state in ("paused", "failed")
+
+    @property
     def text(self) -> str:
         """The filter and the rule, as a subscription would have them."""
         return f"{self.filter} then {self.rule}"

@@ -493,6 +493,8 @@ CLUSTER = (
         values={phase: f"recovery_{phase}" for phase in ("start", "connect", "rebuild", "all")},
     ),
     _gauge("coordinator_sessions", COORDINATOR, "Clients known to the coordinator as logged in.", labels=()),
+    _gauge("conditions", COORDINATOR, "Defined conditions and shared rules.", labels=()),
+    _gauge("conditions_stopped", COORDINATOR, "Conditions that have failed or are paused.", labels=()),
     _gauge("users_failed", COORDINATOR, "1 while the file with the users cannot be read, else 0.", labels=()),
 )
 

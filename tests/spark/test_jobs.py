@@ -108,6 +108,7 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
         {**shared, "quantity": "no2", "no2": "high"},
         {**shared, "quantity": "no2", "no2": None},
         {"no2": 1.0, "o3": 2, "altitude": 600, "lat": 1.0, "lon": 2.0, "time": 2**64 - 1},  # no such time, no station
+        {**shared, "no2": 45.5, "condition": "high", "condition_scope": "all"},  # the result of a condition
     ]
     accepted = made.ACCEPTED_US
     whole = [made.Row(0, 1, "p", 1, place, None, accepted, accepted, each, [], []) for place, each in enumerate(given)]

@@ -10,8 +10,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from msgspec.structs import replace
-
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
 from cluster.config import Config
@@ -34,9 +32,6 @@ from cluster.messages import (
     SendClient,
     StartCondition,
 )
-from cluster.users.document import UNLIMITED, Role
-from cluster.users.permission import Permission
-from cluster.users.template import ALL
 from cluster.wire import frames
 from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -72,9 +67,6 @@ class RunningConditions:
             1000 * config.folding.forget_s,
             1000 * config.valid.for_s_max,
         )
-        # A condition's own filter holds its definer's permission. Results leave room for what clients keep valid.
-        limits = replace(UNLIMITED, valid_publications=config.valid.publications // 2)
-        self._permission = Permission("", "", Role(publish=ALL, receive=ALL, limits=limits))
         self.runners: dict[int, ConditionRunner] = {}
         self._written: deque[SendClient | CloseClient] = deque()
         self._definitions: dict[str, Definition] = {}
@@ -145,7 +137,8 @@ class RunningConditions:
             return
         self._next_connection -= 1
         self.runners[self._next_connection] = runner
-        connection = self._parts.connections.open_inside(self._next_connection, self._permission)
+        # The connection may do everything; the definer's permission is a part of the condition's filter.
+        connection = self._parts.connections.open_inside(self._next_connection)
         hello = frames.Hello(
             frames.VERSION,
             PUBLISHER_PREFIX + definition.name,

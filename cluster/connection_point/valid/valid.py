@@ -48,6 +48,7 @@ from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.messages import KeyHolder, ValidPublication
 from cluster.users.gate import owner_of
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 Key = tuple[str, int, int]
 """(publisher, instance, sequence)."""
@@ -103,6 +104,8 @@ class ValidPublications:
         self._holders: dict[str, Key] = {}  # by key, the decided publication
         self._undecided: dict[str, dict[Key, None]] = {}  # by key, ordered sets
         self._counts: Counter[str] = Counter()  # by user, where there are users
+        self._result_counts: Counter[str] = Counter()  # by `_result_kind`
+        self._result_bytes: Counter[str] = Counter()
         self.bytes = 0
         """Of all of them, KEPT_BYTES each included."""
         self.decisions = 0
@@ -130,9 +133,13 @@ class ValidPublications:
         if user_most is not None and self._counts[user] >= user_most:
             return f"{user_most} publications of this user are valid at this connection point, as its role allows"
         most, most_bytes = self._settings.publications, self._settings.bytes
+        kind = _result_kind(key[0])
         if valid.key in self._holders:
             most += 1  # which it replaces
-        if len(self._valid) >= most:
+        elif kind and (4 * self._result_counts[kind] >= most or 4 * self._result_bytes[kind] >= most_bytes):
+            return f"the results of {kind} take a quarter of the room for valid publications"
+        # A result that was not kept would leave an outdated one valid, such as an alarm that has ended.
+        if len(self._valid) >= most and not (kind and valid.key in self._holders):
             return f"{len(self._valid)} publications are valid at this connection point, the limit is {most}"
         if self.bytes + valid.size > most_bytes:
             return f"the valid publications at this connection point take {self.bytes} bytes, the limit is {most_bytes}"
@@ -190,12 +197,19 @@ class ValidPublications:
         self._valid[key] = valid
         self._counts[owner_of(key[0])] += 1
         self.bytes += valid.size
+        self._count_result(key, valid, 1)
         if valid.expires_ms is not None:
             self._expiring.add((valid.expires_ms, key))
         if not valid.decided:
             self._undecided.setdefault(valid.key, {})[key] = None
         elif valid.key:
             self._holders[valid.key] = key
+
+    def _count_result(self, key: Key, valid: Kept, step: int) -> None:
+        kind = _result_kind(key[0])
+        if kind:
+            self._result_counts[kind] += step
+            self._result_bytes[kind] += step * valid.size
 
     def remove(self, key: Key) -> bool:
         """Forget a publication; tell whether it was there."""
@@ -207,6 +221,7 @@ class ValidPublications:
         if not self._counts[user]:
             del self._counts[user]
         self.bytes -= valid.size
+        self._count_result(key, valid, -1)
         if valid.expires_ms is not None:
             self._expiring.remove((valid.expires_ms, key))
         if not valid.decided:
@@ -417,6 +432,16 @@ class ValidSearch:
         else:
             self.ended = True
         return max(count * self.cost, 1)
+
+
+def _result_kind(publisher: str) -> str:
+    """Return whose room a result takes; "" for a client's publication.
+
+    Any subscriber can begin a shared rule, so these must not use up the room of defined conditions, or of clients.
+    """
+    if not publisher.startswith(PUBLISHER_PREFIX):
+        return ""
+    return "shared rules" if publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX) else "conditions"
 
 
 def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:

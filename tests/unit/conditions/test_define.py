@@ -6,8 +6,9 @@ import asyncio
 
 import pytest
 
-from cluster.config import ClientLimits, Config, Durable, FoldingSettings, config_from, load_config
+from cluster.config import ClientLimits, Config, Durable, Flow, FoldingSettings, config_from, load_config
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, RefusedError
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.results import KEY_PREFIX
 from tests.unit.conditions.helpers import COUNT, HIGH, gauge, rest, states_are, take, valid
@@ -170,6 +171,7 @@ async def test_a_rule_beyond_its_limit_fails_visibly_and_can_be_started_again():
         _, ended = await take(results, 2)
         (failed,) = await client.conditions()
         assert (ended.what, failed.state, failed.reason) == ("ended", "failed", ended.attributes["reason"])
+        assert cluster._assembly.coordinator.gauges()["conditions_stopped"] == 1
         assert await valid(client, "c") == []
         await client.define("c", top=1, by="x asc", within="1h")
         assert (await anext(results)).what == "restarted"
@@ -185,6 +187,31 @@ async def test_results_of_the_largest_readings_and_of_overflowing_sums_are_publi
             await client.publish({"text": "a" * 3900, "x": 1e308} | {f"a{n}": n for n in range(10)})
         assert [one.what for one in await valid(client, "wide")] == ["entered"]
         assert [one.attributes.get("x") for one in await valid(client, "sum")] == [None]
+
+
+@conversation
+async def test_a_condition_with_a_full_queue_does_not_wait_for_its_own_results():
+    config = Config(flow=Flow(queue_messages=2, publish_window=4))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client:
+        await client.define("echo", only="x >= 0")
+        await client.publish_many([{"x": x} for x in range(50)])
+        assert [one.number for one in await valid(client, "echo")] == [50]
+        exit_point = cluster._assembly.roles[Peer(EXIT_POINT, 0)]
+        assert exit_point.machine.gauges()["notifications"] == 50  # the readings alone
+
+
+@conversation
+async def test_a_condition_whose_session_is_lost_begins_anew_and_says_so():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", COUNT)
+        await client.publish({"station": "a", "x": 1})
+        results = await client.subscribe("condition == 'c'")
+        parts = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts
+        session = parts.shared.by_client_id["condition/c"]
+        parts.login.take_over(session, same_instance=True)
+        parts.durable_sessions.end(session)
+        assert (await anext(results)).what == "restarted"
+        assert await valid(client, "c") == []
 
 
 @conversation

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.config import Config, FoldingSettings
+from cluster.config import Config, FoldingSettings, ValidSettings
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take
+from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take, valid
 from tests.unit.conversation import conversation
 
 
@@ -69,3 +69,24 @@ async def test_a_context_cannot_be_shared(text):
         with pytest.raises(FilterError, match="belongs to one client"):
             await client.subscribe(text)
         assert await client.conditions() == []
+
+
+@conversation
+async def test_shared_rules_leave_room_for_other_valid_publications_and_known_keys_stay_current():
+    async with LocalCluster(config=Config(valid=ValidSettings(publications=8))) as cluster, cluster.connect() as client:
+        await client.subscribe(f"{COUNT} shared")
+        await client.publish_many([{"station": number, "x": 1} for number in range(20)])
+        await client.define("c", COUNT)
+        await client.publish_many([{"station": number, "x": 1} for number in range(2)], valid_for=60)
+        present = await rest(await client.subscribe(f"{COUNT} shared"))
+        assert [(one.per, one.attributes["n"]) for one in present] == [(0, 2), (1, 2)]
+        assert len(await valid(client, "c")) == 2
+
+
+@conversation
+async def test_why_judges_a_reading_by_the_filter_before_a_shared_rule():
+    async with LocalCluster() as cluster, cluster.connect("wall") as client:
+        counts = await client.subscribe(f"{COUNT} shared")
+        assert (await cluster.admin.why({"x": 1}, client_id="wall", number=counts.id))["matches"]
+        with pytest.raises(RefusedError, match="results of a shared rule"):
+            await client.fit(counts.id)
