@@ -11,9 +11,8 @@ from tests.sim import fold_mutants, recovery_mutants, replacing_mutants, users_m
 from tests.sim.detection import detect
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.plan import SCENARIOS
-from tests.sim.run import play
+from tests.sim.run import play, world_of
 from tests.sim.shrink import shrink
-from tests.sim.world import World
 
 ENTERED = fold_mutants, recovery_mutants, replacing_mutants, users_mutants, valid_mutants, view_mutants
 assert all(ENTERED), "their mutants are entered on import"
@@ -75,7 +74,7 @@ def _replay(seed: int, scenario: str, shrinks: bool) -> None:
     if shrinks:
         without = shrink(seed, scenario)
         print(f"without {len(without)} of its actions: {sorted(without)}")
-    world = World(seed, scenario, without)
+    world = world_of(seed, scenario, without)
     try:
         world.run()
     finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from tests.sim import (
+    condition_mutants,
     context_mutants,
     fold_mutants,
     output_mutants,
@@ -20,7 +21,7 @@ from tests.sim.run import play
 
 ENTERED = (
     *(fold_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
-    *(valid_mutants, view_mutants, context_mutants),
+    *(valid_mutants, view_mutants, context_mutants, condition_mutants),
 )
 """Modules whose mutants are entered on import."""
 

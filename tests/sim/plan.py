@@ -47,6 +47,7 @@ class Plan:
     listeners: how many clients have subscriptions with rules (`listeners.py`); durable_listeners: of them.
     programs: how many clients are the SDK's, which move when they are asked to, half of them with durable sessions.
     walking: these programs have filters with `$names`, and change their context (`walkers.py`).
+    conditions: conditions are defined, and somebody watches their results (`conditions.py`).
     keys: how often valid publications have a replacing key.
     users: how often what a client may receive changes; 0 for no users.
     """
@@ -68,6 +69,7 @@ class Plan:
     output_all: bool = False
     programs: int = 0
     walking: bool = False
+    conditions: bool = False
     keys: float = 0.0
     users: float = 0.0
     listeners: int = 0
@@ -168,6 +170,9 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "context_moves": WALKS | VALID_MOVES,
     "context_crash": WALKS | {"deaths": 3.0, "trouble": 1.0},
     "context_users": WALKS | {"users": 1.0},
+    "conditions": {"conditions": True, "crashes": 0.0, "deaths": 0.0, "actions": 60},
+    "conditions_moves": VALID_MOVES | {"conditions": True, "validity": 0.3, "act_weight": 0.05, "actions": 60},
+    "conditions_crash": {"conditions": True, "deaths": 4.0, "trouble": 1.0, "act_weight": 0.05, "actions": 60},
     "output": {"output": True, "deaths": 4.0, "trouble": 1.0},
     "output_all": {"output": True, "output_all": True, "deaths": 4.0, "trouble": 1.0},
     "output_still": {"output": True, "scaling": 0.0},
@@ -193,6 +198,7 @@ moves...        programs that use the SDK, half of them with durable sessions, w
 users...        what clients may receive changes while publications flow; also while they move, or roles die
 folds...        clients have subscriptions with rules, whose state depends on every matching publication
 context...      programs change the values of the `$names` in their filters while publications flow
+conditions...   defined conditions, a chain and a shared rule publish their results
 output...       exit points write the matched output; output_all: of all publications
 """
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from tests.sim.conditions import ConditionWorld
+from tests.sim.plan import SCENARIOS
 from tests.sim.world import World
 
 
@@ -21,9 +23,14 @@ class Outcome:
     story: str
 
 
+def world_of(seed: int, scenario: str, without: frozenset[int] = frozenset()) -> World:
+    """Return the world of a seed; the arguments are those of `World`."""
+    return (ConditionWorld if SCENARIOS[scenario].get("conditions") else World)(seed, scenario, without)
+
+
 def play(seed: int, scenario: str = "mixed") -> Outcome:
     """Run one seed; whatever is raised on the way is its failure."""
-    world = World(seed, scenario)
+    world = world_of(seed, scenario)
     failure = None
     story = ""
     try:

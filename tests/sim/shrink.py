@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.world import World
+from tests.sim.run import world_of
 
 ATTEMPTS = 200
 
 
 def fails(seed: int, scenario: str, without: frozenset[int]) -> bool:
     """Tell whether the run fails with these actions left out."""
-    world = World(seed, scenario, without)
+    world = world_of(seed, scenario, without)
     try:
         world.run()
     except Exception:
@@ -28,7 +28,7 @@ def fails(seed: int, scenario: str, without: frozenset[int]) -> bool:
 
 def shrink(seed: int, scenario: str, *, attempts: int = ATTEMPTS) -> frozenset[int]:
     """Return which actions of a failing run can be left out; no more than `attempts` runs are made."""
-    world = World(seed, scenario)
+    world = world_of(seed, scenario)
     actions = world.plan.actions
     world.assembly.roles.clear()
     return smallest(actions, lambda without: fails(seed, scenario, without), attempts)

@@ -63,6 +63,13 @@ def test_no_promise_is_broken_by(scenario: str) -> None:
         assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
 
 
+@pytest.mark.parametrize("scenario", ["conditions", "conditions_moves", "conditions_crash"])
+def test_conditions_publish_each_result_once(scenario: str) -> None:
+    for seed in range(2):  # few, as each publication brings several results
+        outcome = play(seed, scenario)
+        assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
+
+
 def test_a_run_is_worth_something() -> None:
     """Publications flow, most runs see notifications, and different seeds are different runs."""
     outcomes = [play(seed) for seed in range(20)]

@@ -376,7 +376,10 @@ class World:
             columns.u32(deliver.sessions).tolist(), columns.u32(deliver.notifications).tolist(), strict=True
         ):
             for _ in range(count):
-                self.handed.add((slot, session, self._by_bytes[packed[next(publication)]].number))
+                self._hand(slot, session, packed[next(publication)])
+
+    def _hand(self, slot: int, session: int, packed: bytes) -> None:
+        self.handed.add((slot, session, self._by_bytes[packed].number))
 
     def _drain(self, peer: Peer) -> None:
         self.note(f"{peer} drained")

@@ -1,0 +1,89 @@
+"""Defined conditions on a real Ray cluster: their connection point leaves, and the next one is killed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from itertools import accumulate
+
+from actors.launch import launch
+from bench.process import free_ports
+from cluster import connect, connect_sync
+from cluster.config import ClientPort, Config, Layers
+from tests.live.processes import PATIENCE_S, PATIENT, eventually
+from tests.live.test_durable import pytestmark as live_marks
+from tests.live.test_recovery import back, member
+
+pytestmark = live_marks
+
+
+class Numbers:
+    """Publishes 1, 2, 3 ... until it is `done`. sums: by condition, the results that a subscriber has got."""
+
+    def __init__(self):
+        self.count = 0
+        self.done = False
+        self.sums = {"sum": [], "sum-of-sums": []}
+
+    async def publish(self, client):
+        while not self.done:
+            await client.publish_many([{"x": self.count + step} for step in range(1, 6)])
+            self.count += 5
+
+    async def read(self, subscription):
+        async for one in subscription:
+            sums = self.sums[one.attributes["condition"]]
+            if not (one.redelivered and one.number <= len(sums)):  # by the subscriber's own session
+                sums.append(one.attributes["x"])
+
+    async def more(self):
+        before = self.count
+        await eventually(lambda: len(self.sums["sum-of-sums"]) >= before + 200)
+
+
+def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_path):
+    port = free_ports(2)
+    url = f"kittiwake://127.0.0.1:{port}"
+    config = Config(
+        name="conditions",
+        data_directory=str(tmp_path),
+        layers=Layers(connection_points=2),
+        client_port=ClientPort(port=port),
+        timing=PATIENT,
+        conditions={"sum": "x is number then show sum(x) as x"},
+    )
+    numbers = Numbers()
+
+    def define():
+        with connect_sync(url) as client:
+            client.define("sum", config.conditions["sum"])  # returns when it runs
+            client.define("sum-of-sums", of="sum", show="sum(x) as x")
+            client.undefine(client.define("passing", every=1).name)
+            return [(one.name, one.kind) for one in client.conditions()]
+
+    async def disturb(broker):
+        await numbers.more()
+        assert {one["connection_point"] for one in await broker.admin.conditions()} == {0, 1}
+        assert (await broker.admin.scale(connection_points=1, timeout_s=PATIENCE_S))["state"] == "done"
+        await numbers.more()
+        former = await member(broker, "connection_point", 0)
+        os.kill(former["pid"], signal.SIGKILL)
+        await back(broker, "connection_point", 0, former)
+        await numbers.more()
+        numbers.done = True
+
+    async def story():
+        async with launch(config) as broker, connect(url, client_id="wall", durable=True) as client:
+            assert await asyncio.to_thread(define) == [("sum", "configured"), ("sum-of-sums", "defined")]
+            reading = asyncio.create_task(numbers.read(await client.subscribe("exists condition")))
+            await asyncio.gather(numbers.publish(client), disturb(broker))
+            await eventually(lambda: all(len(sums) >= numbers.count for sums in numbers.sums.values()))
+            reading.cancel()
+            async with connect(url) as newcomer:
+                present = await anext(await newcomer.subscribe("condition == 'sum'", initial="valid"))
+                assert (present.number, present.initial) == (numbers.count, True)
+
+    asyncio.run(asyncio.wait_for(story(), 4 * PATIENCE_S))
+    assert numbers.sums["sum"] == list(accumulate(range(1, numbers.count + 1)))
+    assert numbers.sums["sum-of-sums"] == list(accumulate(numbers.sums["sum"]))
