@@ -1,0 +1,67 @@
+"""What a shared rule saves and costs, beside the same rule for each subscriber.
+
+    python -m bench.conditions --subscribers 100 --readings 20000
+
+A whole cluster and its clients run in this process, without sockets or disks; figures are processor time a reading.
+`top` has few results, and many subscribers. `count` has a result for every reading and one subscriber: the worst case.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import random
+import time
+
+from bench.environment import environment
+from bench.printing import show
+from cluster.client import Subscription
+from cluster.testing import LocalCluster
+
+TOP = "no2 is number then top 10 by no2 desc within 1h"
+COUNT = "no2 is number then show max(no2) as no2, count() per station"
+LAST = 1000.0
+"""The value of the last reading, which both rules tell."""
+
+
+async def read(subscription: Subscription) -> int:
+    """Read up to the last result; return its number."""
+    while (one := await anext(subscription)).attributes["no2"] != LAST:
+        pass
+    return one.number
+
+
+async def measure(text: str, subscribers: int, count: int) -> tuple[float, int]:
+    """Return the microseconds of processor time for each of `count` readings, and the results of one subscriber."""
+    rng = random.Random(1)
+    readings = [{"station": rng.randrange(1000), "no2": 100 * rng.random()} for _ in range(count)]
+    readings[-1]["no2"] = LAST
+    async with LocalCluster() as cluster, cluster.connect() as sensor, contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(cluster.connect()) for _ in range(subscribers)]
+        reading = asyncio.gather(*[read(await client.subscribe(text)) for client in clients])
+        begin = time.process_time()
+        for first in range(0, count, 100):
+            await sensor.publish_many(readings[first : first + 100])
+        (results,) = set(await reading)
+        return (time.process_time() - begin) / count * 1e6, results
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Measure both rules, private and shared, and print the figures."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--subscribers", type=int, default=100)
+    parser.add_argument("--readings", type=int, default=20_000)
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    figures: dict[str, object] = {}
+    for name, rule, subscribers in (("top", TOP, options.subscribers), ("count", COUNT, 1)):
+        for kind, text in (("private", rule), ("shared", f"{rule} shared")):
+            cost_us, results = asyncio.run(measure(text, subscribers, options.readings))
+            figures |= {f"{name}_{kind}_us": round(cost_us, 1), f"{name}_{kind}_results": results}
+    show({**figures, **environment()}, as_json=options.json)
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,14 @@
+"""The benchmark of shared rules runs at a small size, and sharing does not change how much is told."""
+
+from __future__ import annotations
+
+import json
+
+from bench import conditions
+
+
+def test_shared_and_private_rules_tell_equally_much(capsys):
+    assert conditions.main(["--subscribers", "3", "--readings", "300", "--json"]) == 0
+    figures = json.loads(capsys.readouterr().out)
+    assert figures["top_private_results"] == figures["top_shared_results"] > 10
+    assert figures["count_private_results"] == figures["count_shared_results"] == 300
