@@ -6,22 +6,36 @@
 Readings of `--keys` stations come in turn, a thousand a second by their own clock. Each rule takes the same ones; what
 is measured is `Fold.take` and `Fold.advance`, in processor time, the best of `--repeats` rounds, without decoding the
 attributes, which is measured by itself. Memory is what Python has allocated more for the fold, divided by its keys.
+
+`durable_us` is the same in a durable session: after every `--commit` matches the changed rows go into a real file in
+`--directory`, synced. It is processor time; `commit_ms` is how long such a commit takes by the clock, which a
+publisher waits for, and `durable_bytes` what a match writes. The baseline `plain` is a durable subscription without a
+rule, which writes each reading to its queue.
 """
 
 from __future__ import annotations
 
 import argparse
 import random
+import statistics
+import tempfile
 import time
 import tracemalloc
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from actors.session_store import DeadLetters, SessionStore
 from bench.environment import environment
 from bench.printing import show
+from cluster.connection_point.durable import StoredNotification
+from cluster.connection_point.journal import Append, SaveFold
 from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
+from cluster.folding.records import FoldRecorder
 from cluster.folding.rows import Arrival, FoldLimits
 
 RULES = {
@@ -44,8 +58,10 @@ GAP_US = 1000
 ROUND_US = 50_000
 """The clock of a connection point ticks this often."""
 
+Matches = list[tuple[Arrival, dict[str, Any]]]
 
-def readings(count: int, keys: int, seed: int) -> list[tuple[Arrival, dict[str, Any]]]:
+
+def readings(count: int, keys: int, seed: int) -> Matches:
     """Return readings of stations all over a city."""
     rng = random.Random(seed)
     places = [(rng.uniform(40.3, 40.5), rng.uniform(-3.8, -3.6)) for _ in range(keys)]
@@ -58,7 +74,7 @@ def readings(count: int, keys: int, seed: int) -> list[tuple[Arrival, dict[str, 
     return found
 
 
-def fold_all(rule: str, stream: list[tuple[Arrival, dict[str, Any]]]) -> Fold:
+def fold_all(rule: str, stream: Matches) -> Fold:
     """Return a fold that has taken the readings, its clock two seconds behind."""
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
     take, tick = fold.take, ROUND_US
@@ -71,7 +87,7 @@ def fold_all(rule: str, stream: list[tuple[Arrival, dict[str, Any]]]) -> Fold:
     return fold
 
 
-def memory_a_key(rule: str, stream: list[tuple[Arrival, dict[str, Any]]]) -> int:
+def memory_a_key(rule: str, stream: Matches) -> int:
     """Return the bytes that a fold keeps for each of its keys; 0 where it keeps none."""
     tracemalloc.start()
     fold = fold_all(rule, stream)
@@ -80,12 +96,55 @@ def memory_a_key(rule: str, stream: list[tuple[Arrival, dict[str, Any]]]) -> int
     return round(size / len(fold.rows)) if fold.rows else 0
 
 
+def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
+    """Fold the readings, and yield what has changed after every `count` of them."""
+    fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
+    recorder = FoldRecorder(fold)
+    for first in range(0, len(stream), count):
+        fold.advance(stream[first][0].time_us - 2_000_000)
+        for arrival, attributes in stream[first : first + count]:
+            fold.take(arrival, attributes, arrival.time_us)
+        yield SaveFold(1, 0, *recorder.take())
+
+
+def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
+    """Yield what the queue of a durable session writes for every `count` readings."""
+    for first in range(0, len(stream), count):
+        entries = [
+            StoredNotification((one.publisher, one.instance, one.time_us), one.sequence, bytes(4), one.payload)
+            for one, _ in stream[first : first + count]
+        ]
+        yield Append(1, first, first + len(entries) - 1, msgspec.msgpack.encode(entries))
+
+
+def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, directory: str | None) -> dict[str, float]:
+    """Write each commit to a new file; return the figures under this name."""
+    size, waits = 0, []
+    with tempfile.TemporaryDirectory(dir=directory) as folder:
+        store = SessionStore(Path(folder, "sessions.db"), DeadLetters(Path(folder, "letters"), 0))
+        with closing(store):
+            begin = time.process_time()
+            for write in commits:
+                size += len(write.entries) if isinstance(write, Append) else sum(len(one[2]) for one in write.records)
+                asked = time.perf_counter()
+                store.write([write])
+                waits.append(time.perf_counter() - asked)
+            spent = time.process_time() - begin
+    return {
+        f"{name}_durable_us": round(spent / matches * 1e6, 2),
+        f"{name}_durable_bytes": round(size / matches),
+        f"{name}_commit_ms": round(statistics.median(waits) * 1000, 2),
+    }
+
+
 def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark; returns the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--matches", type=int, default=100_000)
     parser.add_argument("--keys", type=int, default=1000, help="stations")
     parser.add_argument("--repeats", type=int, default=3)
+    parser.add_argument("--commit", type=int, default=50, help="matches in one commit of a durable session")
+    parser.add_argument("--directory", help="where its file is; by default among the temporary files")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
@@ -96,6 +155,7 @@ def main(arguments: list[str] | None = None) -> int:
     for arrival, _ in stream:
         decode(arrival.payload)
     figures["attributes_us"] = round((time.process_time() - begin) / options.matches * 1e6, 2)
+    figures |= on_disk("plain", queue_commits(stream, options.commit), options.matches, options.directory)
     for name, rule in RULES.items():
         best = 1e9
         told = 0
@@ -106,6 +166,7 @@ def main(arguments: list[str] | None = None) -> int:
         figures[f"{name}_us"] = round(best / options.matches * 1e6, 2)
         figures[f"{name}_bytes"] = memory_a_key(rule, stream[: 10 * options.keys])
         figures[f"{name}_told"] = told
+        figures |= on_disk(name, fold_commits(rule, stream, options.commit), options.matches, options.directory)
     show({**figures, **environment()}, as_json=options.json)
     return 0
 

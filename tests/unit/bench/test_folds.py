@@ -10,9 +10,10 @@ from bench import folds
 
 
 def test_each_rule_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
-    status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--json"])
+    status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--commit", "500", "--json"])
     figures = json.loads(capsys.readouterr().out)
     assert status == 0
     assert all(figures[f"{name}_us"] > 0 for name in folds.RULES)
+    assert all(figures[f"{name}_commit_ms"] > 0 for name in ("plain", *folds.RULES))
     silent = {name for name in folds.RULES if not figures[f"{name}_told"]}
     assert silent == {"silent", "when_lasting", "show_every"}, "nothing lasts long enough in three seconds"
