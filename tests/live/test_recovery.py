@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import os
 import signal
@@ -16,6 +17,7 @@ from bench.process import free_ports
 from cluster import connect
 from cluster.config import ClientPort, Config, Layers, MqttSettings, Timing
 from cluster.errors import KittiwakeError
+from tests.live.alarms import RULES, Dispatcher, Fleet
 from tests.live.lasting import Lasting, lasting
 from tests.live.mixed_traffic import mixed_traffic
 from tests.live.processes import PATIENCE_S, lives, wait_for
@@ -56,6 +58,17 @@ async def back(broker: Broker, layer: str, slot: int, former: dict[str, Any]) ->
                 assert row["incarnation"] > former["incarnation"]
                 return
             await asyncio.sleep(0.02)
+
+
+async def serving_again(broker: Broker) -> None:
+    """Wait until a coordinator answers and all slices serve."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with contextlib.suppress(KittiwakeError):
+                status = await broker.status()
+                if all(one["state"] == "serving" for one in (status, *status["members"])):
+                    return
+            await asyncio.sleep(0.05)
 
 
 async def strike(broker: Broker, layer: str, slot: int, number: int = signal.SIGKILL) -> None:
@@ -164,6 +177,56 @@ def test_mqtt_and_the_sdk_get_equal_sets_while_matchers_grow_and_a_connection_po
         async with mixed_traffic(live.broker, live.config.mqtt.port):
             assert (await live.broker.admin.scale(matchers=3, timeout_s=PATIENCE_S))["state"] == "done"
             await strike(live.broker, "connection_point", 1)
+
+    live.run(story())
+
+
+def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live: Lasting) -> None:
+    """It leaves one slice of each layer. Both subscribers begin at the connection point that leaves."""
+    broker, fleet, durable, ordinary = live.broker, Fleet(), Dispatcher(), Dispatcher()
+
+    async def kill(layer: str) -> None:
+        status = await broker.status()
+        if layer == "coordinator":
+            os.kill(status["coordinator"]["pid"], signal.SIGKILL)
+        else:
+            serving = [row for row in status["members"] if (row["layer"], row["state"]) == (layer, "serving")]
+            await strike(broker, layer, serving[0]["slot"])
+
+    async def story() -> None:
+        stays, leaves = broker.endpoints
+        async with (
+            connect(leaves, client_id="durable", durable=True) as kept,
+            connect(leaves, client_id="ordinary") as plain,
+            connect(stays, client_id="north") as north,
+            connect(leaves, client_id="south") as south,
+            asyncio.TaskGroup() as tasks,
+        ):
+            kept_reading = tasks.create_task(durable.read(await kept.subscribe_many(RULES)))
+            plain_reading = tasks.create_task(ordinary.read(await plain.subscribe_many(RULES)))
+            driving = [tasks.create_task(fleet.drive(client)) for client in (north, south)]
+            smallest = {"access_points": 1, "matchers": 1, "exit_points": 1}
+            for target in (smallest, {"matchers": 3}, {"matchers": 1}, {"connection_points": 1}):
+                await fleet.fail_freezer(north)
+                assert (await broker.admin.scale(**target, timeout_s=PATIENCE_S))["state"] == "done"
+            for layer in ("matcher", "access_point", "exit_point"):
+                await fleet.fail_freezer(north)
+                await kill(layer)
+            await kill("coordinator")
+            await ordinary.check(fleet)
+            assert min(kept.reconnections, plain.reconnections) > 0, "both have moved"
+            plain_reading.cancel()  # its state does not outlive its connection point
+            await plain.close()
+            await serving_again(broker)
+            await fleet.fail_freezer(north)
+            await kill("connection_point")
+            await durable.check(fleet)
+            fleet.done = True
+            await asyncio.wait(driving)
+            await durable.check(fleet)
+            assert durable.told == fleet.expected()
+            kept_reading.cancel()
+            await kept.close(end_session=True)
 
     live.run(story())
 
