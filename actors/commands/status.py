@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +79,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             "",
             f"clients connect to {scheme}{_first(addresses)}",
             *mqtt_line(mqtt, config),
+            *rules_line(view.status),
             f"data in {directory}",
             *([f"the users stay as they were: {failed}"] if failed else []),
         ]
@@ -89,6 +90,23 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
     """Return a line that says where MQTT clients connect; none if they can't."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
     return [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
+
+
+def rules_line(document: Mapping[str, Any]) -> list[str]:
+    """Return a line about the subscriptions that have a rule, over all connection points; none if there are none."""
+    slices = [member.get("counters", {}) for member in document.get("members", [])]
+
+    def total(name: str) -> int:
+        return sum(counters.get(name, 0) for counters in slices)
+
+    if not total("folds"):
+        return []
+    behind_ms = max(counters.get("fold_behind_ms", 0) for counters in slices)
+    return [
+        f"{plural(total('folds'), 'rule')} with {plural(total('fold_rows'), 'key')} in "
+        f"{total('fold_bytes') / 1e6:,.1f} MB: {total('folded'):,} taken, {total('told'):,} told, "
+        f"{total('told_late'):,} late, {total('fold_restarts'):,} restarted; clock {duration(behind_ms)} behind"
+    ]
 
 
 def _first(addresses: Sequence[str]) -> str:

@@ -417,5 +417,11 @@ class Folds:
         )
 
     def gauges(self) -> dict[str, int]:
-        """Return how many folds there are, their rows, and about how many bytes these take."""
-        return {"folds": self._count, "fold_rows": self._budget.keys, "fold_bytes": self._budget.size}
+        """Return how many folds there are, their rows, about how many bytes they take, and their clock's lag."""
+        behind_us = max(self._shared.time_us - self._clock_us, 0) if self._count and self._clock_us else 0
+        return {
+            "folds": self._count,
+            "fold_rows": self._budget.keys,
+            "fold_bytes": self._budget.size + self._backlog_budget.size,
+            "fold_behind_ms": behind_us // 1000,
+        }
