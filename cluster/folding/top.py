@@ -22,6 +22,7 @@ from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, overflow, size_of
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
+from cluster.language.tree import INTEGER_LOWEST
 
 
 class Candidate(msgspec.Struct, array_like=True):
@@ -72,7 +73,8 @@ class TopRule(Rule):
         value = self._by(attributes, [])
         if type(value) is not int and type(value) is not float:
             return []
-        new = Candidate(self._sign * value, at_us, arrival)
+        score = self._sign * value
+        new = Candidate(score if score >= INTEGER_LOWEST else float(score), at_us, arrival)  # msgpack has no lower int
         if self._distinct is not None:
             named = attributes.get(self._distinct)
             if named is None:

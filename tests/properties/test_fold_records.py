@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from contextlib import closing
 
@@ -88,3 +89,25 @@ def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
     fold.take(arrival_of(0, 0, {}), {}, 0)
     assert [one.what for day in range(20) for one in fold.advance(day * day_us)] == ["silent"]
     assert not fold.rows
+
+
+EXTREMES = (2**64 - 1, -(2**63), 2**63, 1.7e308, -1.7e308, 0, -0.0, True, None, "", "ñ")
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        *(f"top 3 by {value} desc within 1h distinct k" for value in ("x", "-x", "x * k", "abs(x)")),
+        "when sum(-x, 1h) > max(x * x) or last(x) == told(x) or how_many(x, k > 0) > 1 per k",
+        "show sum(x), min(-x) as a, mean(x - k) as b every 1s per k at x",
+        "every 1h latest x ordered at k",
+        "silent 31d per x at k",
+    ],
+)
+def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
+    fold = Fold(parse_query(rule), 0)
+    for number, (x, k) in enumerate(itertools.product(EXTREMES, repeat=2)):
+        fold.take(arrival_of(number, 1, {"x": x, "k": k}), {"x": x, "k": k}, SECOND)
+        twin = Fold(fold.query, 0)
+        twin.restore(fold.encoded())
+        assert twin.size == fold.size
