@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from cluster.client.attributes import Value
 from cluster.client.base import ClientBase
-from cluster.client.filters import filter_text, has_names, has_shared_rule
+from cluster.client.filters import filter_text, has_names, has_shared_rule, split_rule
 from cluster.client.inbox import Inbox
 from cluster.client.protocol import ClientProtocol
 from cluster.client.requests import Request
@@ -79,8 +79,8 @@ class SubscribingClient(ClientBase):
                 show=      means, sums, counts: within, every, per
                 With shared=True all subscribers of this filter and rule share one state, and get its present results
                 first; see `cluster/conditions/README.md`.
-                It is not for durable sessions. A lost connection ends its state: then comes a notification whose `what`
-                is "restarted".
+                In a durable session a rule's state outlives connections, programs and crashes. In any other a lost
+                connection ends it: then comes a notification whose `what` is "restarted".
         Of a durable session, a subscription in `held` with this filter and policy is taken up in place of a new one; it
         knows "block" and "drop_oldest" only.
         Raises: FilterError, PolicyError, RefusedError, ConnectionLostError. Cancelled, it leaves no subscription
@@ -238,7 +238,9 @@ class SubscribingClient(ClientBase):
         taken_up: list[int] = []
         try:
             for text in filters:
-                known = left_behind.pop((text, policy), None) if left_behind and not valid else None
+                # A rule has what is valid in its state already; a new subscription would lose that state.
+                takes_up = left_behind and (not valid or (split_rule(text)[1] and not has_shared_rule(text)))
+                known = left_behind.pop((text, policy), None) if takes_up else None
                 if known is not None:
                     unanswered -= 1
                     taken_up.append(known)

@@ -158,3 +158,35 @@ async def test_what_waits_is_told_only_if_the_permission_is_the_same(later, expe
         await publish(station, 70, 1)
         async with durable(local, "ann", user="ann") as client:
             assert await totals(await client.subscribe(SUM), 2) == expected
+
+
+@conversation
+async def test_a_program_that_starts_again_takes_up_its_rule_though_it_asks_for_what_is_valid() -> None:
+    async with LocalCluster(config=SOON) as local, local.connect("p") as publisher:
+        await publisher.publish({"n": 1}, valid_for=60)
+        async with durable(local) as client:
+            await client.subscribe(SUM, initial="valid")
+        await publish(publisher, 2)
+        async with durable(local) as client:
+            assert await totals(await client.subscribe(SUM, initial="valid"), 2) == [1, 3]
+            assert gauge(local, "folds") == 1
+
+
+@conversation
+async def test_reports_that_were_set_aside_come_once_after_a_crash() -> None:
+    """All of them have the same publisher and sequence, by which copies on disk are recognised otherwise."""
+    async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
+        async with durable(local) as client:
+            await client.subscribe("n > 0")
+            await client.subscribe(SUM)
+        await publish(publisher, 1, 2)
+        session = local._assembly.roles[HOME].machine.parts.resident_sessions.find("lab")
+        assert session.set_aside([1]) == 2
+        await publish(publisher, 4)
+        session.set_aside([])
+        await publish(publisher, 8)
+        crash(local, HOME)
+        await publish(publisher, 16)
+        async with durable(local) as client:
+            found = await take(await client.subscribe(SUM), 5)
+            assert [(one.number, one.attributes["total"]) for one in found] == list(enumerate([1, 3, 7, 15, 31], 1))
