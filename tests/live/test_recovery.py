@@ -213,11 +213,11 @@ def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live:
                 await fleet.fail_freezer(north)
                 await kill(layer)
             await kill("coordinator")
+            await serving_again(broker)
             await ordinary.check(fleet)
             assert min(kept.reconnections, plain.reconnections) > 0, "both have moved"
             plain_reading.cancel()  # its state does not outlive its connection point
             await plain.close()
-            await serving_again(broker)
             await fleet.fail_freezer(north)
             await kill("connection_point")
             await durable.check(fleet)

@@ -20,6 +20,7 @@ from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification
 from cluster.client.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
 from cluster.client.requests import Request
+from cluster.connection_point.journal import Took
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 WINDOW = 16
+BURSTS = 25
+"""How often something is published in a run because the state of a rule is about to move."""
 QUIET_MS = 1000
 """After the grace of a plan and so much longer without anything new, all is due."""
 
@@ -200,6 +203,8 @@ class Listeners:
             for number in range(world.plan.listeners)
         ]
         self.logs = FoldLogs()
+        self._doomed: tuple[Peer, int] | None = None
+        self._bursts = BURSTS if self.present else 0
 
     @property
     def subscriptions(self) -> int:
@@ -219,6 +224,25 @@ class Listeners:
             self.connect(one)
         elif self.rng.random() < 0.3 * self.world.plan.trouble:
             self._cut(self.rng.choice([line for line in (one.line, one.former) if line is not None]))
+
+    def tick(self) -> None:
+        """Publish while a state moves, and kill a home whose rows are not on disk: chance alone seldom does either."""
+        world = self.world
+        for peer in world.assembly.connection_points() if self._bursts else ():
+            sessions = world.connection_point(peer.slot)._shared.sessions.values()
+            is_awaited = any(folded.awaits_state for session in sessions for folded in session.folds.values())
+            clients = [client for client in world.clients if client.state == "open" and not client.unacknowledged]
+            if is_awaited and clients and self._bursts and self.rng.random() < 0.5:
+                self._bursts -= 1
+                world._publish(self.rng.choice(clients))
+            is_unsaved = any(isinstance(write, Took) for write in world.assembly.session_disks[peer].asked())
+            if is_unsaved and not (world.healing or self._doomed) and self.rng.random() < 0.05 * world.plan.deaths:
+                world.stop(peer, peer)  # its disk
+                self._doomed = peer, world.now_ms + self.rng.choice((0, 300))
+        if self._doomed and world.now_ms >= self._doomed[1] and not world.healing:
+            peer, self._doomed = self._doomed[0], None
+            world.release(peer, peer)
+            world.scaling.crash_member(peer)
 
     def _cut(self, line: Listening) -> None:
         wire = self.world.wire_of(line)  # type: ignore[arg-type]
@@ -253,6 +277,7 @@ class Listeners:
         """Check everything, when all is delivered and due. Raises Violation."""
         if not self.present:
             return
+        self._bursts = 0
         until_ms = self.world.now_ms + (self.world.plan.config.folding.grace_ms or 0) + QUIET_MS
         self.world.settle("all is due", lambda: self.settle() and self.world.now_ms >= until_ms)
         for one in self.present:

@@ -221,8 +221,8 @@ class Scaling:
         assembly.crash(peer)
         self._world.role_stopped(peer)
 
-    def crash_member(self) -> None:
-        """A role of the present view dies; the coordinator is told, or finds out by itself."""
+    def crash_member(self, chosen: Peer | None = None) -> None:
+        """A role of the present view dies, any or the chosen one; the coordinator is told, or finds out by itself."""
         assembly = self._world.assembly
         coordinator = assembly.coordinator
         transition = coordinator._shared.transition
@@ -235,7 +235,7 @@ class Scaling:
         alive = [one.peer for one in view.members if one.peer in assembly.roles and one.layer != immortal]
         if not alive:
             return
-        peer = self._rng.choice(alive)
+        peer = chosen if chosen in alive else self._rng.choice(alive)
         phase = "nothing" if transition is None else f"the change to {transition.epoch} at {transition.phase.name}"
         self._world.note(f"{peer} dies during {phase}")
         self.deaths += 1

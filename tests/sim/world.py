@@ -403,6 +403,7 @@ class World:
             if not before and peer == COORDINATOR_PEER:
                 self.assembly.touched.discard(peer)
         self.programs.tick()
+        self.listeners.tick()
         if self.permits is not None:
             self.permits.look()
         self._check_bounds()

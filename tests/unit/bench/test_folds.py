@@ -10,7 +10,7 @@ from bench import folds
 
 
 def test_each_rule_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
-    status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--commit", "500", "--json"])
+    status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--commit", "1500", "--json"])
     figures = json.loads(capsys.readouterr().out)
     assert status == 0
     assert all(figures[f"{name}_us"] > 0 for name in folds.RULES)

@@ -1,0 +1,76 @@
+"""The records that releases have written of each rule are read, and the rule goes on as if nothing had happened.
+
+`uv run python -m tests.unit.folding.test_saved_formats` adds the file of the present format. None is ever rewritten.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import patch
+
+import msgspec
+import pytest
+
+from cluster.folding import records
+from cluster.folding.fold import FORMAT, Fold
+from cluster.folding.query_parser import parse_query
+from cluster.folding.records import FoldRecord, FoldRecorder
+from tests.unit.folding.replay import SECOND, arrival_of
+
+RULES = (
+    "when mean(x, 5s) > 4 and last(x) > 0 and how_many(k) > 0 lasting 2s per k",
+    "when x > 4 ended_for 3s silent 5s per k",
+    "silent 5s per k",
+    "top 2 by x desc within 10s distinct k",
+    "at_most 2 within 10s per k",
+    "every 10s latest k",
+    "only x > told(x) per k",
+    "show mean(x) within 10s every 5s per k ordered",
+    "show sum(x)",
+)
+SAVED = 7
+"""Readings that the saved folds have taken."""
+
+
+def path_of(format: int) -> Path:
+    return Path(__file__).with_name(f"saved_format_{format}.json")
+
+
+def feed(fold, seconds):
+    """Give the fold a reading in each of these seconds; return what it tells."""
+    told = []
+    for second in seconds:
+        attributes = {"k": "ab"[second % 2], "x": second * 7 % 10}
+        told += fold.advance((second - 2) * SECOND)
+        told += fold.take(arrival_of(second, second, attributes), attributes, second * SECOND)
+    return told
+
+
+@pytest.mark.parametrize("format", range(1, FORMAT + 1))
+def test_each_rule_goes_on_from_its_records(format) -> None:
+    saved = msgspec.json.decode(path_of(format).read_bytes(), type=dict[str, list[FoldRecord]])
+    assert any(part for found in saved.values() for _, part, _ in found), "some rows have steps"
+    for rule, found in saved.items():
+        whole, read = Fold(parse_query(rule), 0), Fold(parse_query(rule), 0)
+        feed(whole, range(SAVED))
+        FoldRecorder(read).read(found)
+        later = [*range(SAVED, 15), 100]
+        assert feed(read, later) == feed(whole, later) != [], rule
+
+
+def records_of(rule: str) -> list[FoldRecord]:
+    """Return the records of a fold that was saved before and after its last reading."""
+    fold = Fold(parse_query(rule), 0)
+    recorder, disk = FoldRecorder(fold), {}
+    for seconds in (range(SAVED - 1), [SAVED - 1]):
+        feed(fold, seconds)
+        removed, written = recorder.take()
+        disk = {place: one for place, one in disk.items() if place[0] not in removed} | {
+            one[:2]: one for one in written
+        }
+    return sorted(disk.values())
+
+
+if __name__ == "__main__":
+    with patch.object(records, "SMALL_ROW_BYTES", 0), path_of(FORMAT).open("xb") as file:
+        file.write(msgspec.json.encode({rule: records_of(rule) for rule in RULES}) + b"\n")
