@@ -106,12 +106,12 @@ def clock_runs_in_a_recovery(replace: Replace) -> None:
     replace(Folds, "tick", tick)
 
 
-@mutant("the time in which the connection point was away counts as silence", seeds=40, scenario="folds_crash")
+@mutant("the time in which the connection point was away counts as silence", seeds=40, scenario="folds_homes")
 def pause_counts_as_silence(replace: Replace) -> None:
     replace(Fold, "pause", lambda *_: None)
 
 
-@mutant("timers are not made from the rows when these are read", seeds=40, scenario="folds_crash")
+@mutant("timers are not made from the rows when these are read", seeds=40, scenario="folds_homes")
 def timers_not_made_from_rows(replace: Replace) -> None:
     original = Fold.resume
 
@@ -122,17 +122,17 @@ def timers_not_made_from_rows(replace: Replace) -> None:
     replace(Fold, "resume", resume)
 
 
-@mutant("the steps behind a large row are not taken again", seeds=40, scenario="folds_crash")
+@mutant("the steps behind a large row are not taken again", seeds=40, scenario="folds_homes")
 def steps_not_repeated(replace: Replace) -> None:
     replace(Fold, "_repeat", lambda *_: None)
 
 
-@mutant("how far publishers were taken is not written for what folds take", seeds=100, scenario="folds_crash")
+@mutant("how far publishers were taken is not written for what folds take", seeds=40, scenario="folds_homes")
 def folded_without_took(replace: Replace) -> None:
     replace(NotificationIntake, "_note_taken", lambda *_: None)
 
 
-@mutant("a reading is Delivered before its rows are on disk", seeds=100, scenario="folds_crash")
+@mutant("a reading is Delivered before its rows are on disk", seeds=40, scenario="folds_homes")
 def delivered_before_the_rows(replace: Replace) -> None:
     replace(NotificationIntake, "_hold_until_stored", lambda *_: None)
 

@@ -119,7 +119,9 @@ class Listener:
                 self._connections += 1
                 for rule in self.rules if self._connections == 1 else ():
                     valid = rule == COUNTING and self._listeners.world.plan.validity > 0
-                    request = self.protocol.requests.open(rule, "block", valid=valid)
+                    # With `block` a stopped disk holds publishers by the full queue, whatever else should hold them.
+                    policy = "drop_oldest" if self._listeners.world.plan.homes_die else "block"
+                    request = self.protocol.requests.open(rule, policy, valid=valid)
                     inbox = self._inboxes[request.number] = Inbox()
                     self.protocol.delivery.open(request.number, inbox)
                     self._unanswered += 1
@@ -203,7 +205,6 @@ class Listeners:
             for number in range(world.plan.listeners)
         ]
         self.logs = FoldLogs()
-        self._doomed: tuple[Peer, int] | None = None
         self._bursts = BURSTS if self.present else 0
 
     @property
@@ -228,6 +229,9 @@ class Listeners:
     def tick(self) -> None:
         """Publish while a state moves, and kill a home whose rows are not on disk: chance alone seldom does either."""
         world = self.world
+        for one in self.present:
+            if not one.since and self._bursts:
+                self.connect(one)  # early, so that most of the run happens to its rules
         for peer in world.assembly.connection_points() if self._bursts else ():
             sessions = world.connection_point(peer.slot)._shared.sessions.values()
             is_awaited = any(folded.awaits_state for session in sessions for folded in session.folds.values())
@@ -235,14 +239,19 @@ class Listeners:
             if is_awaited and clients and self._bursts and self.rng.random() < 0.5:
                 self._bursts -= 1
                 world._publish(self.rng.choice(clients))
-            is_unsaved = any(isinstance(write, Took) for write in world.assembly.session_disks[peer].asked())
-            if is_unsaved and not (world.healing or self._doomed) and self.rng.random() < 0.05 * world.plan.deaths:
-                world.stop(peer, peer)  # its disk
-                self._doomed = peer, world.now_ms + self.rng.choice((0, 300))
-        if self._doomed and world.now_ms >= self._doomed[1] and not world.healing:
-            peer, self._doomed = self._doomed[0], None
-            world.release(peer, peer)
+            if world.plan.homes_die and not world.healing and world.connection_point(peer.slot).counters["folded"]:
+                self._trouble_home(peer)
+
+    def _trouble_home(self, peer: Peer) -> None:
+        """Perhaps stop a home's disk, or kill it; at once if a reading is acknowledged that is not on its disk."""
+        world = self.world
+        unsaved = {write for write in world.assembly.session_disks[peer].asked() if isinstance(write, Took)}
+        acknowledged = (one for one in world.publications if one.acknowledged != NEVER)
+        names = {(one.publisher.client_id, one.publisher.instance, one.sequence) for one in acknowledged}
+        if unsaved & names or self.rng.random() < 0.1:
             world.scaling.crash_member(peer)
+        elif self.rng.random() < 0.1:
+            world.stop(peer, peer)
 
     def _cut(self, line: Listening) -> None:
         wire = self.world.wire_of(line)  # type: ignore[arg-type]

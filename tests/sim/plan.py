@@ -45,6 +45,7 @@ class Plan:
     output: exit points write an output, and die in the middle of what they do; output_all: of all publications.
     immortal: a layer of which none dies. validity: how often publications are valid for a while, and wanted so.
     listeners: how many clients have subscriptions with rules (`listeners.py`); durable_listeners: of them.
+    homes_die: their connection points are killed, or their disks stopped, soon after rules have taken something.
     programs: how many clients are the SDK's, which move when they are asked to, half of them with durable sessions.
     walking: these programs have filters with `$names`, and change their context (`walkers.py`).
     conditions: conditions are defined, and somebody watches their results (`conditions.py`).
@@ -74,6 +75,7 @@ class Plan:
     users: float = 0.0
     listeners: int = 0
     durable_listeners: int = 0
+    homes_die: bool = False
 
 
 def draw_plan(rng: random.Random) -> Plan:
@@ -133,6 +135,7 @@ WALKS = {"programs": 2, "walking": True, "actions": 150, "act_weight": 0.1, "cli
 VALID_MOVES = {"validity": 1.0, "scaling": 1.0, "scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0}
 
 FOLDS = {"listeners": 2, "durable_listeners": 1}
+FOLDS_HOMES = {"listeners": 1, "durable_listeners": 1, "homes_die": True, "actions": 100, "act_weight": 0.1}
 FOLDS_MOVES = FOLDS | {
     "scaling": 1.0,
     "scaled": ("connection_points",),
@@ -162,6 +165,7 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "moves_crash": MOVES | {"deaths": 3.0, "trouble": 1.0},
     "folds": FOLDS | {"crashes": 0.0, "deaths": 0.0},
     "folds_crash": FOLDS | {"deaths": 4.0, "trouble": 1.0, "act_weight": 0.1},
+    "folds_homes": FOLDS_HOMES | {"scaling": 0.0, "deaths": 0.0, "trouble": 0.0},
     "folds_member_crash": FOLDS | {"scaling": 1.0, "deaths": 4.0, "midst": True, "trouble": 1.0, "validity": 0.5},
     "folds_moves": FOLDS_MOVES | {"crashes": 0.0, "deaths": 0.0},
     "folds_moves_crash": FOLDS_MOVES | {"deaths": 2.0, "trouble": 1.0, "validity": 0.5},

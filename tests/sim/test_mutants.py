@@ -35,7 +35,6 @@ KNOWN = {
     "keys-not-on-disk": 23,
     "durable-queue-not-guarded": 2,
     "forms-from-disk-trusted": 2,
-    "folded-before-doubles-are-out": 17,
     "let-go-by-the-first": 166,
     "no-channel-recording": 25,
     "outbox-keeps-closed": 6,

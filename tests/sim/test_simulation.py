@@ -30,6 +30,7 @@ OTHERS = (
         "moves_crash",
         "folds",
         "folds_crash",
+        "folds_homes",
         "folds_member_crash",
         "folds_moves",
         "folds_moves_crash",
