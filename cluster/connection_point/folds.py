@@ -121,7 +121,7 @@ class Folds:
         """Give a subscription an empty fold; none without a query."""
         if session.connection is not None:
             if self.away_since_us:
-                self._end_pause()  # which is none of this fold's
+                self._end_pause()  # before the new fold exists, as the pause does not concern it
             self.store.listens(self._shared.time_us)
         if session.key not in self._budgets:
             self._budgets[session.key] = (
@@ -148,7 +148,7 @@ class Folds:
         folded = self.begin(session, former.number, former.filter, former.query)
         folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
         if folded.awaits_state:
-            folded.backlog.dropped["", 0] = 1  # a reading that no state has taken: it is told when the state comes
+            folded.backlog.dropped["", 0] = 1  # counts as a lost reading, so that the state is refused when it comes
         else:
             self._tell_restarted(folded)
         self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])

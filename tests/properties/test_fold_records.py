@@ -10,7 +10,7 @@ import pytest
 
 from actors.session_store import DeadLetters, SessionStore
 from bench.folds import RULES
-from cluster.connection_point.journal import SaveFold, SaveSession, SaveSubscription
+from cluster.connection_point.journal import SaveFold, SaveListening, SaveSession, SaveSubscription
 from cluster.folding import records
 from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
@@ -111,3 +111,14 @@ def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
         twin = Fold(fold.query, 0)
         twin.restore(fold.encoded())
         assert twin.size == fold.size
+
+
+def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_path) -> None:
+    """A release without durable rules ends sessions and subscriptions, and leaves their rows."""
+    paths, rows = (tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000)), [(b"r", 0, b"row")]
+    with closing(SessionStore(*paths)) as store:
+        store.write([SaveSession(1, b""), SaveSubscription(1, 0, "", "block", b""), SaveListening(7)])
+        store.write(SaveFold(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0)))
+    with closing(SessionStore(*paths)) as store:
+        found = store.read()
+    assert ([one.folds for one in found.sessions], found.listening_us) == ([{0: rows}], 7)

@@ -252,6 +252,12 @@ class FoldLogs:
             before = shared.counters["told"]
             tick(folds)
             require(not shared.recovering or shared.counters["told"] == before, "told by the clock during a recovery")
+            for session in shared.sessions.values():
+                for folded in session.folds.values():
+                    fold = folded.fold
+                    if fold is not None:
+                        require(fold._scheduled.keys() <= fold.rows.keys(), "a timer of a row that is gone")
+                        require(all(fold.due_us <= row.due_us for row in fold.rows.values()), "a row without its timer")
 
         with (
             patch.multiple(Fold, take=noted_take, _numbered=noted_numbered, head=noted_head, resume=noted_resume),

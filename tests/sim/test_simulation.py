@@ -14,6 +14,8 @@ SEEDS = 300
 BLOCKS = 10
 OTHER_SEEDS = 10
 """Of each scenario about one thing, beside the SEEDS of them mixed; `python -m tests.sim --scenario` plays more."""
+LONG_SEEDS = 4
+"""Of the scenarios about rules in crashes and moves, whose runs are several times as long."""
 OTHERS = (
     *("still", "matchers", "exit_points", "access_points", "connection_points", "coordinator"),
     *(
@@ -59,7 +61,7 @@ def test_no_promise_is_broken(block: int) -> None:
 
 @pytest.mark.parametrize("scenario", OTHERS)
 def test_no_promise_is_broken_by(scenario: str) -> None:
-    for seed in range(OTHER_SEEDS):
+    for seed in range(LONG_SEEDS if scenario.startswith("folds_") else OTHER_SEEDS):
         outcome = play(seed, scenario)
         assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
 
