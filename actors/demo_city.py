@@ -32,7 +32,7 @@ FIRST_VIEW = "?limit=50"
 """Against the EU's hourly limit of 200 µg/m³ the map would be blue nearly all the time. At 50 the rush hours show."""
 VALID_S = 26
 """A day of readings at the demo's pace, so that a new map has its 24-hour means at once."""
-GROWS_AFTER_S = 20.0
+GROWS_AFTER_S = 10.0
 
 
 def with_page(config: Config, data: str | None) -> Config:

@@ -20,7 +20,7 @@ import msgspec
 from actors.web.listening import listen, page_url
 from cluster.config import Config
 
-NICENESS = 10
+NICENESS = 5
 """The cluster's processes come first where the processor is short."""
 RESTART_S = (0.5, 30.0)
 """The first and the longest pause before a new start. It doubles while the child keeps dying early."""
@@ -28,7 +28,7 @@ END_S = 3.0
 
 
 class WebChild:
-    """The web process, as its parent sees it. url: of the page. started: set after the first attempt to start it."""
+    """The web process, as its parent sees it. started: set after the first attempt to start it."""
 
     def __init__(self, config: Config, listener: socket.socket, say: Callable[[str], None]) -> None:
         self.url = page_url(config, listener)
@@ -37,7 +37,7 @@ class WebChild:
         self._listener = listener
         self._say = say
         self._news: dict[str, int] | None = None
-        self._process: asyncio.subprocess.Process | None = None
+        self.process: asyncio.subprocess.Process | None = None
 
     def announce(self, **news: int) -> None:
         """Add to what the page's header says about the demo."""
@@ -63,7 +63,7 @@ class WebChild:
 
     async def _run(self) -> int:
         descriptor = self._listener.fileno()
-        process = self._process = await asyncio.create_subprocess_exec(
+        process = self.process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "actors.web", str(descriptor)),
             stdin=asyncio.subprocess.PIPE,
             pass_fds=[descriptor],
@@ -85,7 +85,7 @@ class WebChild:
                 await process.wait()
 
     def _write(self, document: object) -> None:
-        stdin = None if self._process is None else self._process.stdin
+        stdin = None if self.process is None else self.process.stdin
         if stdin is not None and not stdin.is_closing():
             stdin.write(msgspec.json.encode(document) + b"\n")
 

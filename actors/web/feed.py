@@ -74,6 +74,7 @@ class Feed:
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
             changes = self._permission_changes()
+            await anext(changes)
             while True:
                 following = self._tasks.create_task(self._follow())
                 await anext(changes)
@@ -84,9 +85,9 @@ class Feed:
                 self._portal.forget_readings()
 
     async def _permission_changes(self) -> AsyncIterator[None]:
-        """Yield when what the page's user may receive has changed: readings that came before must not stay on the map.
+        """Yield at the start, and when what the page's user may receive has changed: older readings must go then.
 
-        Yields twice for each change, as the cluster reads the file with the users a little later than this process may.
+        Yields twice for each change, since the cluster may read the file with the users later than this process.
         """
         users = KnownUsers(self._site.config)
 
@@ -95,6 +96,7 @@ class Feed:
             return None if permission is None else [permission.receives]
 
         known = await receives()
+        yield
         while True:
             await asyncio.sleep(RETRY_S)
             if self._site.local and known != (known := await receives()):
@@ -105,7 +107,9 @@ class Feed:
     async def _follow(self) -> None:
         for quantity in self._portal.city:
             self._filling(quantity)
-        while True:
+        task = asyncio.current_task()
+        assert task is not None
+        while not task.cancelling():  # a TaskGroup drops a cancellation that comes together with an error
             while not self._portal.pictures:
                 self._state = "connecting"
                 await self._next_change()
@@ -135,18 +139,19 @@ class Feed:
 
     async def _subscribe_all(self, client: Client) -> None:
         async with asyncio.TaskGroup() as tasks:
-            reader = tasks.create_task(self._read(client))
+            tasks.create_task(self._read(client))
             subscribed: dict[Picture, asyncio.Task[None]] = {}
-            while True:
-                wanted = set(self._portal.pictures.values())
-                for picture in subscribed.keys() - wanted:
-                    subscribed.pop(picture).cancel()
-                for picture in wanted - subscribed.keys():
-                    subscribed[picture] = tasks.create_task(self._subscribe(client, picture))
-                if not wanted:
-                    reader.cancel()
-                    return
-                await self._next_change()
+            try:
+                while wanted := set(self._portal.pictures.values()):
+                    for picture in subscribed.keys() - wanted:
+                        subscribed.pop(picture).cancel()
+                    for picture in wanted - subscribed.keys():
+                        subscribed[picture] = tasks.create_task(self._subscribe(client, picture))
+                    await self._next_change()
+            finally:
+                for task in subscribed.values():
+                    task.cancel()
+                await client.close()  # or the subscriptions would wait for a cluster that is gone to confirm their end
 
     async def _subscribe(self, client: Client, picture: Picture) -> None:
         """Keep the subscription of a picture open until cancelled."""
@@ -180,8 +185,6 @@ class Feed:
 
     def _take(self, notification: Notification) -> None:
         publisher, accepted_s = (notification.publisher, notification.instance), notification.time
-        if notification.publisher.startswith("condition/"):
-            return  # the result of a defined condition, not a measurement
         for reading in readings_of(notification.attributes, self._columns, accepted_s):
             stations = self._portal.city.get(reading.quantity)
             if stations is not None and reading.station is not None:

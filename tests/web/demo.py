@@ -16,7 +16,6 @@ MADRID = Path(__file__).parents[3] / "shared" / "data" / "madrid-air-2017"
 
 class Demo:
     def __init__(self, home, arguments):
-        self.directory = home / ".local/state/kittiwake/demo"
         self._log = home / "log"
         environment = {"XDG_CACHE_HOME": str(Path.home() / ".cache"), **os.environ, "HOME": str(home)}
         with self._log.open("wb") as log:

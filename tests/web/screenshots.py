@@ -37,7 +37,9 @@ async def take(browser, url, name, options, folder):
             await session.send("Emulation.setEmulatedVisionDeficiency", {"type": name})
         if name == "station":
             await page.locator(".row").first.click()
-            await page.get_by_text("Readings from").wait_for()
+            await page.get_by_text("Show as a table").click()
+            await page.locator("details tbody tr").nth(7 * 24 - 4).wait_for()  # the history has the week
+            await page.get_by_text("Show as a table").click()
             await page.mouse.move(0, 0)
         await page.locator(".status.good").wait_for()
         await page.locator(".alarms" if name == "alarms" else RUSH_HOUR).wait_for()

@@ -155,7 +155,7 @@ async def test_a_wall_outlives_its_server_and_goes_on_to_the_next_pollutant(tmp_
     async with LocalCluster() as cluster, cluster.connect() as publisher, opened(browser, "about:blank") as page:
         site = Site(config_from({"data_directory": str(tmp_path)}), cluster.connect)
         await page.clock.install()
-        await publisher.publish(reading("a", 11, o3=22), valid_for=600)
+        await publisher.publish(reading("a", 11, o3=11), valid_for=600)
         with socket.create_server(("127.0.0.1", 0)) as listener:
             async with serving(site, listener.dup()):
                 await page.goto(f"http://127.0.0.1:{listener.getsockname()[1]}/?wall", wait_until="networkidle")

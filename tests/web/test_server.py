@@ -1,17 +1,29 @@
-"""The HTTP server: its files, headers, and the names and origins that it answers."""
+"""The HTTP server: files, headers, names and origins, TLS, limits, and what the page's user may see."""
 
+import asyncio
 import contextlib
 import hashlib
 import json
+import socket
+import ssl
+import sys
 
 import aiohttp
 import pytest
 
-from actors.web import vendor
+from actors.certificate_files import read_certificate
+from actors.certificates import new_certificates
+from actors.users_file import write_users
+from actors.web import connecting, feed, files, vendor
+from actors.web.listening import check_page
 from actors.web.site import Site
-from cluster.config import config_from
+from cluster.config import config_from, load_config
+from cluster.errors import KittiwakeError
+from cluster.portal import viewers
 from cluster.testing import LocalCluster
-from tests.web.browser import opened, served
+from tests.live.processes import COMMAND, eventually
+from tests.web.browser import served
+from tests.web.test_history import reading, write
 
 
 @contextlib.asynccontextmanager
@@ -44,6 +56,223 @@ async def test_foreign_names_and_origins_are_refused(tmp_path, headers, status):
         assert (answer.status, "web.names" in await answer.text()) == (status, status == 403)
 
 
-async def test_a_browser_gets_a_file(tmp_path, browser):
-    async with server(tmp_path) as (site, url, _), opened(browser, f"{url}/{site.files.digest}/icon.svg") as page:
-        assert await page.locator("path").count() == 1
+async def frame_with(websocket, key):
+    while key not in (frame := await websocket.receive_json()):
+        pass
+    return frame
+
+
+async def stations_become(websocket, names):
+    shown = None
+    while shown != names:
+        frame = await frame_with(websocket, "clock")
+        shown = (
+            {row[0] for row in frame["all"]} if "all" in frame else (shown or set()) | {row[0] for row in frame["new"]}
+        )
+
+
+async def asking(http, quantity="no2", **options):
+    websocket = await http.ws_connect("/live", **options)
+    await websocket.send_json({"ask": 1, "quantity": quantity})
+    return websocket
+
+
+async def refusal(websocket):
+    while (message := await websocket.receive()).type == aiohttp.WSMsgType.TEXT:
+        pass
+    return f"{message.data} {message.extra}"
+
+
+async def test_every_file_is_served_and_nothing_else_and_only_the_map_may_be_embedded(tmp_path):
+    settings = {"embed": ["https://city.example/"], "tiles": "https://{s}.tiles.example/{z}/{x}/{y}.png"}
+    async with server(tmp_path, **settings) as (site, _, http):
+        for path in files.FOLDER.rglob("*.*"):
+            if path.suffix in (".js", ".css", ".json"):
+                answer = await http.get(f"/{site.files.digest}/{path.relative_to(files.FOLDER)}")
+                assert await answer.read() == path.read_bytes()
+        for path in ("/app.css", "/000000000000/app.css", f"/{site.files.digest}/..%2Fserver.py"):
+            async with http.get(path) as answer:
+                assert answer.status == 404
+        page, console = await http.head("/"), await http.head("/cluster")
+        assert (await http.get("/", headers={"If-None-Match": page.headers["ETag"]})).status == 304
+        assert page.headers["Content-Security-Policy"].endswith("frame-ancestors https://city.example")
+        assert " https://*.tiles.example;" in page.headers["Content-Security-Policy"]
+        assert console.headers["Content-Security-Policy"].endswith("frame-ancestors 'none'")
+
+
+async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_path):
+    good = '{"ask": 1, "quantity": "no2"}'
+    async with server(tmp_path) as (site, _, http), await asking(http) as bystander:
+        await frame_with(bystander, "all")
+        for frames, reason in (
+            (["{junk"], "1008 not a question"),
+            (["[" * 4000], "1008 not a question"),
+            ([good.replace("}", ', "area": [2, 0, 1, 0]}')], "south <= north"),
+            ([good.replace("no2", "é" * 300)], "does not offer the quantity"),
+            ([" " * 5000], "1009"),
+            ([good] * 200, "10 questions a second"),
+        ):
+            async with http.ws_connect("/live") as websocket:
+                for frame in frames:
+                    await websocket.send_str(frame)
+                assert reason in await refusal(websocket)
+        for query in ("", "quantity=x&limit=1", "quantity=no2&limit=1&hours=2", "quantity=no2&limit=1&area=1,2"):
+            answer = await http.get(f"/alarms?{query}")
+            assert (answer.status, list(await answer.json())) == (400, ["error"])
+        async with site.connect() as publisher:
+            await publisher.publish({"no2": 1})
+            await publisher.publish({"station": "a", "no2": 1e308, "lat": 99, "lon": 0, "time": 5, "owner": "Ana"})
+        assert (await frame_with(bystander, "new"))["new"] == [["a", None, None, 5, 3600, 1e308, None, None]]
+
+
+@pytest.mark.parametrize("proxies", [[], ["127.0.0.0/8"]])
+async def test_the_forwarded_address_counts_only_behind_a_named_proxy(tmp_path, proxies):
+    async with (
+        server(tmp_path, viewers_per_address=1, proxies=proxies) as (_, _, http),
+        contextlib.AsyncExitStack() as stack,
+    ):
+        for forwarded, admitted in (("2001:db8::1", True), ("192.0.2.9, 2001:db8::2", False), ("192.0.2.1", proxies)):
+            websocket = await stack.enter_async_context(
+                http.ws_connect("/live", headers={"X-Forwarded-For": forwarded})
+            )
+            if admitted:
+                await frame_with(websocket, "status")
+            else:
+                assert "from your address" in await refusal(websocket)
+
+
+async def test_visitors_see_what_the_pages_user_may_receive_also_after_a_change(tmp_path, monkeypatch):
+    monkeypatch.setattr(feed, "RETRY_S", 0.05)
+    config = config_from({"data_directory": str(tmp_path)})
+
+    def allow(district):
+        roles = {"public": {"receive": f"district == {district} and missing o3"}, "sensor": {"publish": "all"}}
+        users = {name: {"role": role, "certificate": name} for name, role in (("portal", "public"), ("roof", "sensor"))}
+        write_users(config.users_file, json.dumps({"roles": roles, "users": users}))
+        return config.users_file
+
+    async with (
+        LocalCluster(users=allow(1)) as cluster,
+        cluster.connect(user="roof") as publisher,
+        served(Site(config, lambda: cluster.connect(user="portal"))) as url,
+        aiohttp.ClientSession(url) as http,
+    ):
+        await publisher.publish_many(({"station": f"in {n}", "district": n, "no2": 1} for n in (1, 2)), valid_for=600)
+        async with await asking(http) as websocket:
+            assert [row[0] for row in (await frame_with(websocket, "all"))["all"]] == ["in 1"]
+            await cluster.change_users(allow(2))
+            await stations_become(websocket, {"in 2"})
+        async with await asking(http, "o3") as websocket:
+            assert (await frame_with(websocket, "all"))["note"] == "refused"
+
+
+async def test_without_a_cluster_the_map_shows_the_history_and_it_is_connected_only_while_viewed(tmp_path, monkeypatch):
+    for module, name in ((feed, "RETRY_S"), (feed, "HISTORY_LAG_S"), (viewers, "LINGER_MS")):
+        monkeypatch.setattr(module, name, 0.05)
+    write(tmp_path, [reading(0, 5)])
+    config = config_from({"data_directory": str(tmp_path), "output": {"path": "output"}})
+    site = Site(config, lambda: connecting.local_client(config))
+    async with LocalCluster() as cluster, served(site) as url, aiohttp.ClientSession(url) as http:
+        async with await asking(http) as websocket:
+            await stations_become(websocket, {"Retiro"})
+            client = cluster.connect()
+            site.connect = lambda: client
+            while (await frame_with(websocket, "status"))["status"]["cluster"] != "connected":
+                pass
+        await eventually(lambda: client.closed)
+
+
+def write_certificate(folder):
+    """Write a new certificate and its key; return a browser's context that trusts it."""
+    made = new_certificates(["localhost"])
+    (folder / "server.pem").write_bytes(made.server)
+    (folder / "server.key").touch(0o600)
+    (folder / "server.key").write_bytes(made.key)
+    context = ssl.create_default_context(cadata=made.authority.decode())
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    return context
+
+
+async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends_also_without_its_cluster(tmp_path):
+    trusting = write_certificate(tmp_path)
+    (tmp_path / "web.yaml").write_text("web: {tls: {certificate: server.pem, key: server.key}}")
+    pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
+    processes = [await asyncio.create_subprocess_exec(sys.executable, "-m", "tests.served", **pipes)]
+    try:
+        address = (await processes[0].stdout.readline()).decode().strip()
+        for arguments in (
+            ("replay", "demo", "--limit", "5", "--valid-for", "10m"),
+            ("web", "--port", "0", "--config", tmp_path / "web.yaml"),
+        ):
+            processes.append(await asyncio.create_subprocess_exec(*COMMAND, *arguments, "--url", address, **pipes))
+        assert await processes[1].wait() == 0
+        async with aiohttp.ClientSession((await processes[2].stdout.readline()).decode().strip()) as http:
+            for _ in range(2):
+                async with await asking(http, ssl=trusting) as websocket:
+                    assert websocket.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+                    await stations_become(websocket, {"Plaza del Faro"})
+                trusting = write_certificate(tmp_path)
+            processes[0].kill()
+            async with await asking(http, ssl=trusting) as websocket:
+                while (await frame_with(websocket, "status"))["status"]["cluster"] != "unreachable":
+                    pass
+        processes[2].terminate()
+        assert await processes[2].wait() == 0
+    finally:
+        for process in processes:
+            if process.returncode is None:
+                process.kill()
+            await process.communicate(b"")
+
+
+async def test_beside_a_cluster_with_tls_and_users_the_page_trusts_its_certificate_and_logs_in(tmp_path, monkeypatch):
+    write_certificate(tmp_path)
+    tls = {"certificate": str(tmp_path / "server.pem"), "key": str(tmp_path / "server.key")}
+    config = config_from({"data_directory": str(tmp_path), "client_port": {"tls": tls}})
+    hellos = asyncio.Queue()
+
+    async def connection_point(reader, writer):
+        with contextlib.closing(writer):
+            hellos.put_nowait(await reader.read(4096))
+
+    async def status(_):
+        return {"members": [{"client_address": f"0.0.0.0:{port.sockets[0].getsockname()[1]}"}]}
+
+    monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
+    monkeypatch.setattr(connecting, "read_status", status)
+    monkeypatch.setattr(connecting, "CONNECT_S", 60)
+    config.users_file.touch()
+    with pytest.raises(KittiwakeError, match="kittiwake user add portal --role subscriber > "):
+        connecting.local_client(config)
+    (tmp_path / "web.secret").write_text("the-secret\n")
+    context, _ = read_certificate(config.client_port.tls)
+    async with await asyncio.start_server(connection_point, "127.0.0.1", 0, ssl=context) as port:
+        attempts = asyncio.ensure_future(connecting.local_client(config))
+        assert b"the-secret" in await hellos.get()
+        write_certificate(tmp_path)
+        with pytest.raises(KittiwakeError, match=r"certificate of .* is refused"):
+            await attempts
+
+
+@pytest.mark.parametrize(
+    ("web", "outline", "error"),
+    [
+        ("host: 0.0.0.0", "", "web.host: 0.0.0.0 is open to others and there is no TLS"),
+        ("proxies: [nginx]", "", "web.proxies: 'nginx' is no IP address"),
+        ("embed: ['https://a; script-src *']", "", r"web.embed\[0\]"),
+        ("readings: {timezone: Madrid}", "", "web.readings.timezone: 'Madrid' is no time zone"),
+        ("tls: {certificate: map, key: map}", "", "web.tls: certificate .*map"),
+        ("outline: gone", "", "web.outline: .*gone: No such file"),
+        ("outline: map", "<kml>", "map: no GeoJSON"),
+        ("outline: map", '{"type": "Topology"}', "no geometry"),
+        ("outline: map", '\ufeff{"type": "Point", "coordinates": [440000, 4474000]}', "convert the file to WGS 84"),
+        ("port: TAKEN", "", "cannot listen on 127.0.0.1:.* already in use"),
+    ],
+)
+def test_a_wrong_setting_is_named_before_anything_starts(tmp_path, web, outline, error):
+    (tmp_path / "map").write_text(outline, encoding="utf-8")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        web = web.replace("TAKEN", str(taken.getsockname()[1]))
+        (tmp_path / "cluster.yaml").write_text(f"data_directory: data\nweb: {{{web}}}")
+        with pytest.raises(KittiwakeError, match=error):
+            check_page(load_config(tmp_path / "cluster.yaml"))

@@ -23,7 +23,7 @@ export class Chart {
     const options = {
       width: 320,
       height: HEIGHT,
-      padding: [8, 12, 0, 0],
+      padding: [8, 20, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       tzDate: (time) => uPlot.tzDate(new Date(1000 * time), timeZone),
