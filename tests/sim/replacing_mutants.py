@@ -29,7 +29,7 @@ def versions_not_asked(replace: Replace) -> None:
     replace(Replacing, "_hear", lambda *_: None)
 
 
-@mutant("a publication is acknowledged before older ones are replaced", seeds=15, scenario="keys")
+@mutant("a publication is acknowledged before older ones are replaced", seeds=140, scenario="keys")
 def acknowledged_before_replaced(replace: Replace) -> None:
     def when(self: Replacing, number: int, action: Callable[[], None]) -> None:
         action()

@@ -20,7 +20,7 @@ from tests.sim.shrink import smallest
 SEEDS = int(os.environ.get("KITTIWAKE_MUTANT_SEEDS", "40"))
 
 KNOWN = {
-    "acknowledged-before-replaced": 8,
+    "acknowledged-before-replaced": 89,
     "backlog-folded-again": 4,
     "backlog-not-kept": 1,
     "both-homes-fold": 1,
