@@ -36,7 +36,6 @@ OTHERS = (
         "folds_member_crash",
         "folds_moves",
         "folds_moves_crash",
-        "context_scaling",
         "context_moves",
         "context_crash",
         "context_users",
