@@ -6,10 +6,13 @@ import asyncio
 
 import pytest
 
+from cluster.client import BlockingClient, connect_sync
+from cluster.client.loop_thread import LoopThread
 from cluster.connection_point.context import filters
 from cluster.errors import FilterError, RefusedError
 from cluster.messages import CONNECTION_POINT, ChangeSubscriptions
 from cluster.testing import LocalCluster
+from tests.unit.client.test_blocking import serving
 from tests.unit.connection_point.durable.test_cluster import HOME, QUICK, crash, cut, durable, gauge, until
 from tests.unit.conversation import conversation
 
@@ -303,3 +306,22 @@ async def test_why_explains_the_exact_filter_and_names_the_values():
         assert (await why())["delivery"]["code"] == "not_matching"
         await me.set_context(north(200))
         assert "before the client set its present context" in (await why())["delivery"]["detail"]
+
+
+def test_the_blocking_client_sets_its_context():
+    thread, cluster = LoopThread(), LocalCluster()
+
+    async def start():
+        return await (await cluster.__aenter__()).connect(reconnect=False)
+
+    with BlockingClient(thread.run(start()), thread) as me:
+        stream = me.subscribe("n between $low and $values")
+        me.set_context({"low": 2}, values=3)
+        me.publish_many({"n": n} for n in (1, 4, 2))
+        assert (next(stream).attributes, me.context) == ({"n": 2}, {"low": 2, "values": 3})
+        thread.run(cluster.__aexit__(None, None, None))
+
+
+def test_a_cluster_without_contexts_is_named_as_too_old():
+    with serving() as server, connect_sync(server.url) as me, pytest.raises(RefusedError, match="too old"):
+        me.set_context(limit=1)
