@@ -109,7 +109,9 @@ async def walk(
     walkers: list[Walker], method: Callable[[Walker], Awaitable[int]], meter: Meter, options: argparse.Namespace
 ) -> dict[str, Any]:
     """Let the walkers step by one method; return its figures."""
-    resting, delays_ms, requests = deque(walkers), [], []
+    resting = deque(walkers)
+    delays_ms: list[float] = []
+    requests: list[int] = []
     changes, busy_s = await meter()
     began = time.monotonic()
 
