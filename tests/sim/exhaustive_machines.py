@@ -37,6 +37,7 @@ IRRELEVANT = frozenset(
         *("counters", "_config", "_limits", "_flow", "_timing", "_filters", "_settings", "form_bytes"),
         *(
             "recent",
+            "traffic",
             "on_drop",
             "asked",
             "asked_us",
