@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import time
+from collections import deque
 from collections.abc import Callable
 
 from actors.acceptor import Acceptor
@@ -17,6 +18,10 @@ from actors.mqtt_socket import MqttSocket, WebRules
 from actors.tls_socket import TlsSocket
 from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientFree, ClientFull, Event, HandshakeFailed
 
+CLOSED_A_TURN = 8
+"""Ended connections that the machine hears of in one turn of the loop. Thousands end at once when a network fails, and
+the other clients would wait until all of them are cleared away."""
+
 
 class Clients:
     """dispatch: hands an event to the machine. address: the client port's; None for a role without one.
@@ -26,6 +31,7 @@ class Clients:
     gathering: through which their bytes go to the machine.
     sockets: the connections, by number. read_buffer: what all of them read into, one after the other.
     _out:    what is to be written, by number.
+    _closed: ended connections that the machine has not heard of.
     """
 
     def __init__(
@@ -42,6 +48,7 @@ class Clients:
         self.sockets: dict[int, ClientSocket] = {}
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}
+        self._closed: deque[int] = deque()
         self._next_number = 1
 
     async def bind(self) -> tuple[str, int]:
@@ -158,4 +165,12 @@ class Clients:
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)
-        self._dispatch(ClientClosed(client.number))
+        if not self._closed:
+            self._loop.call_soon(self._tell_closed)
+        self._closed.append(client.number)
+
+    def _tell_closed(self) -> None:
+        for _ in range(min(CLOSED_A_TURN, len(self._closed))):
+            self._dispatch(ClientClosed(self._closed.popleft()))
+        if self._closed:
+            self._loop.call_soon(self._tell_closed)

@@ -8,6 +8,7 @@ published itself after the cut, which by the SDK's promise goes out only when it
 stranger publishes one more thing for each client; who does not get exactly that has lost its subscription.
 
 With `--tls` they connect by TLS. Meanwhile another client, the witness, publishes 100 times a second for itself alone.
+The herd stands for other machines, so its processes run only while broker and witness leave a core free.
 
 back_s:    from the cut until clients were back, over all rounds: p50, p95, and the last one.
 attempts:  how often a client tried to connect until it was back, on average.
@@ -23,6 +24,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import os
 import sys
 import tempfile
 import time
@@ -147,6 +149,7 @@ def herd(urls: list[str], ca: str | None, numbers: range, timeout_s: float, pipe
     and how often they tried; gets ("heard", number) and sends how many have not heard it, and doubles; gets None, and
     goes. ca: the authority's certificate, for TLS.
     """
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     run(_herd(urls, ca, numbers, timeout_s, pipe))
 
 
