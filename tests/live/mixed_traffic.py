@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
+from collections import Counter
 
 import paho.mqtt.client as paho
 
@@ -35,6 +37,20 @@ async def device(port, name, got=None):
         client.loop_stop()
 
 
+def published_after_release(log):
+    """Yield the packet identifiers for which paho's log has a PUBLISH behind the PUBREL.
+
+    MQTT forbids that [4.3.3-6], and a broker must take it for a new message. paho 2.2 does it when PUBCOMP was lost and
+    its first attempt to reconnect fails.
+    """
+    released = set()
+    for line in log:
+        if found := re.match(r"Sending PUBREL \(Mid: (\d+)", line):
+            released.add(found[1])
+        elif (found := re.match(r"Sending PUBLISH .*? m(\d+)\)", line)) and found[1] in released:
+            yield int(found[1])
+
+
 @contextlib.asynccontextmanager
 async def mixed_traffic(broker, mqtt_port):
     """Publish all the while, and check in the end that everybody has all that matches.
@@ -42,7 +58,7 @@ async def mixed_traffic(broker, mqtt_port):
     Both publishers and one MQTT subscriber are at connection point 1, which may be killed.
     """
     got = {"sdk": [], "mqtt at 0": [], "mqtt at 1": []}
-    sent = []
+    sent, log, by_packet_id = [], [], {}
     async with (
         device(mqtt_port, "mixed-0", got["mqtt at 0"]),
         device(mqtt_port + 1, "mixed-1", got["mqtt at 1"]),
@@ -52,6 +68,7 @@ async def mixed_traffic(broker, mqtt_port):
         asyncio.TaskGroup() as group,
     ):
         subscription = await subscriber.subscribe(f'({FILTER}) and topic starts_with "mixed/"')
+        sensor.on_log = lambda _, __, ___, line: log.append(line)
         last = 1 << 30
 
         async def read():
@@ -62,7 +79,7 @@ async def mixed_traffic(broker, mqtt_port):
             while len(sent) < last:
                 reading = {"n": len(sent), "no2": len(sent) * 37 % 100}
                 sent.append(reading)
-                sensor.publish("mixed/mqtt", json.dumps(reading), qos=2)
+                by_packet_id[sensor.publish("mixed/mqtt", json.dumps(reading), qos=2).mid] = "mqtt", reading["n"]
                 await publisher.publish(reading | {"topic": "mixed/sdk"})
                 await asyncio.sleep(0.005)
 
@@ -74,9 +91,10 @@ async def mixed_traffic(broker, mqtt_port):
         expected = {(way, one["n"]) for way in WAYS for one in sent if one["no2"] > 40 or one["n"] <= 5}
         await eventually(lambda: all(expected <= set(found) for found in got.values()))
         reader.cancel()
+    sent_twice = {by_packet_id[packet_id] for packet_id in published_after_release(log)}
     for name, found in got.items():
         assert set(found) == expected, name
         # What the SDK publishes has QoS 1, so it may come twice to the subscriber that has lost its connection.
         once = [one for one in found if name != "mqtt at 1" or one[0] == "mqtt"]
-        assert len(once) == len(set(once)), name
+        assert {one for one, count in Counter(once).items() if count > 1} <= sent_twice, name
     print(f"{len(sent)} readings each way, {len(expected)} notifications for each subscriber")
