@@ -11,7 +11,7 @@ MODULE = "tests.unit.commands.test_readme_settings"
 
 def test_each_setting_has_a_meaning() -> None:
     missing = [f"{section.key}.{one.key}" for section in sections() for one in section.settings if not one.meaning]
-    assert not missing, "add `key: meaning` to the docstring of the section's class in cluster/config.py"
+    assert not missing, "add `key: meaning` to the docstring of the section's class in cluster/config/"
 
 
 def test_the_manual_has_the_settings_of_the_code() -> None:

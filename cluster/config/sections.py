@@ -1,4 +1,4 @@
-"""The cluster's configuration: YAML -> checked, typed settings.
+"""The sections of a cluster's configuration, as typed settings.
 
 Every key is optional and has the default shown here; an unknown key, a wrong type or a value out of range is a
 ConfigError that names the key. `configs/local.yaml` and `configs/cluster.yaml` are the two to start from.
@@ -9,23 +9,17 @@ the table in `configs/README.md` are made from it, so it speaks of the YAML file
 
 from __future__ import annotations
 
-import difflib
-import ipaddress
-import re
-from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Literal, get_args
 
 import msgspec
 from msgspec import Meta
 
-from cluster.errors import ConfigError, FilterError, RefusedError
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.loopback import is_loopback as is_loopback
+from cluster.loopback import is_loopback
 
 if TYPE_CHECKING:
     from cluster.messages import Definition
-    from cluster.yaml_lines import Lines
 
 Count = Annotated[int, Meta(ge=1, le=2047)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
@@ -40,23 +34,10 @@ STOP_SWAP_STOPS = (
 )
 """Told to whoever uses it."""
 
-Places = tuple[str | int, ...]
-"""Where something stands in a document: ("limits", 3, "name")."""
-
-CONFIG_BYTES = 1 << 20
 DATA_FILE = "coordinator.db"
 """A file that is in the data directory of every cluster."""
 USERS_FILE = "users.yaml"
 """The file with the users, in the data directory, unless the configuration names another one."""
-OTHER_KINDS = {
-    "kind": "a scaling policy, which a configuration names as `autoscaler: FILE`",
-    "limits": "a list of limit values, for `kittiwake analyse --limits`",
-    "roles": "a file with users, which a configuration names as `users: FILE`",
-    "scrape_configs": "a configuration of Prometheus",
-}
-"""Keys at the top of other YAML files, which people may name by mistake, and what such a file is."""
-
-T = TypeVar("T")
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -584,231 +565,3 @@ class Config(Settings, frozen=True):
     def users_file(self) -> Path:
         """The file with the users, whether or not it is there."""
         return self.directory / USERS_FILE if self.users is None else Path(self.users).expanduser()
-
-
-def config_from(
-    document: Any, source: str = "the configuration", lines: Lines | None = None, *, guarded: bool = True
-) -> Config:
-    """Return the settings that a parsed document holds. Raises ConfigError, which names the key and the source.
-
-    lines:   of the document, for the line of what is wrong.
-    guarded: as for `load_config`.
-    """
-    other = _other_kind(document)
-    if other is not None:
-        key, text = other
-        raise ConfigError(f"{_place(source, lines, (key,))}{key}: {text}")
-    conditions = document.get("conditions") if isinstance(document, dict) else None
-    for name, given in conditions.items() if isinstance(conditions, dict) else ():
-        if not isinstance(given, str):  # one by one, as msgspec does not say under which key of a dict a mistake is
-            settings_from(given, ChainedCondition, source, lines, ("conditions", name))
-    config = settings_from({} if document is None else document, Config, source, lines)
-    found = [
-        f"{_place(source, lines, _path_of(name))}{name}: {text}" for name, text in _contradictions(config, guarded)
-    ]
-    found += [
-        f"{_place(source, lines, ('conditions', name))}conditions.{name}: {text}"
-        for name, text in (_wrong_conditions(config) if config.conditions else ())
-    ]
-    if found:
-        raise ConfigError("\n".join(found))
-    return config
-
-
-def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
-    """Read a YAML file; None gives configs/local.yaml: one slice a layer on this machine. Raises ConfigError.
-
-    A relative path in it counts from the file's folder, except `output.path`, which counts from the data directory. A
-    data directory or token file that exists only below the working directory is used from there.
-
-    guarded: False reads as well what must not start yet, as others could connect without TLS.
-    """
-    if path is None:
-        return Config(output=LOCAL_OUTPUT)
-    lines = read_lines(path)
-    config = config_from(lines.value, str(path), lines, guarded=guarded)
-    folder = Path(path).absolute().parent.resolve()
-
-    def from_folder(file: str | None) -> str | None:
-        return None if file is None else str(folder / Path(file).expanduser())
-
-    def tls_from_folder(tls: TlsFiles | None) -> TlsFiles | None:
-        if tls is None:
-            return None
-        files = {key: from_folder(file) for key, file in msgspec.structs.asdict(tls).items()}
-        return msgspec.structs.replace(tls, **files)
-
-    web = msgspec.structs.replace(
-        config.web,
-        tls=tls_from_folder(config.web.tls),
-        password_file=from_folder(config.web.password_file),
-        ca=from_folder(config.web.ca),
-        limits=from_folder(config.web.limits),
-        outline=config.web.outline if config.web.outline in SHIPPED_OUTLINES else from_folder(config.web.outline),
-    )
-    port = msgspec.structs.replace(config.client_port, tls=tls_from_folder(config.client_port.tls))
-    config = msgspec.structs.replace(
-        config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users), client_port=port, web=web
-    )
-    if not config.directory.is_absolute():
-        directory = kept_directory(path) or folder / config.directory
-        config = msgspec.structs.replace(config, data_directory=str(directory))
-    token = config.metrics.token_file
-    if token is not None and not Path(token).expanduser().is_absolute():
-        beside = folder / token
-        there = Path(token).absolute() if Path(token).exists() and not beside.exists() else beside
-        config = msgspec.structs.replace(config, metrics=msgspec.structs.replace(config.metrics, token_file=str(there)))
-    return config
-
-
-def kept_directory(path: str | Path) -> Path | None:
-    """Return a cluster's data directory that lies below the working directory; None if there is none.
-
-    Some versions counted a relative `data_directory` from the working directory. A cluster that has its data there goes
-    on with them; for any other the path counts from the configuration's folder.
-    """
-    document = read_yaml(path)
-    given = document.get("data_directory") if isinstance(document, dict) else None
-    if not isinstance(given, str) or Path(given).expanduser().is_absolute():
-        return None
-    below = Path(given).resolve()
-    beside = Path(path).absolute().parent / given
-    return below if (below / DATA_FILE).exists() and below != beside.resolve() else None
-
-
-def settings_from(document: Any, kind: type[T], source: str, lines: Lines | None = None, within: Places = ()) -> T:
-    """Return a parsed document as settings of any kind. Raises ConfigError, which names the key and the source.
-
-    within: where the document stands in the one that `lines` are of.
-    """
-    try:
-        return msgspec.convert(document, kind) if lines is None else lines.convert(document, kind, within)
-    except msgspec.ValidationError as error:
-        raise ConfigError(_readable(error, kind, source, lines, within)) from error
-
-
-def read_yaml(path: str | Path) -> Any:
-    """Return what a YAML file of at most CONFIG_BYTES holds. Raises ConfigError, which names the file."""
-    return read_lines(path).value
-
-
-def read_lines(path: str | Path) -> Lines:
-    """Return what a YAML file holds, with its lines. Raises as `read_yaml`."""
-    from cluster.yaml_lines import Lines  # yaml is no dependency of client machines
-
-    try:
-        text = Path(path).read_bytes()
-    except OSError as error:
-        raise ConfigError(f"{path}: {error.strerror}") from error
-    return Lines(text, str(path), CONFIG_BYTES)
-
-
-def _other_kind(document: Any) -> tuple[str, str] | None:
-    """Return the key that shows that a document is no cluster's configuration, and what it is; else None."""
-    if isinstance(document, dict):
-        for key, what in OTHER_KINDS.items():
-            if key in document:
-                return key, f"this is {what}, not the configuration of a cluster"
-    return None
-
-
-def _readable(error: msgspec.ValidationError, kind: type, source: str, lines: Lines | None, within: Places) -> str:
-    """Return a message of msgspec, which ends in the key as `$.flow.queue_bytes`, with the line and the key first."""
-    text, _, place = str(error).partition(" - at `")
-    key = place.rstrip("`").removeprefix("$").lstrip(".")
-    unknown = re.fullmatch(r"Object contains unknown field `(.*)`", text)
-    if unknown is not None:
-        wrong = unknown[1]
-        near = difflib.get_close_matches(wrong, _keys(kind, _path_of(key)), 1)
-        key = f"{key}.{wrong}".removeprefix(".")
-        text = "no such key" + (f" (did you mean {near[0]}?)" if near else "")
-    path = (*within, *_path_of(key))
-    key = ".".join(filter(None, (*map(str, within), key)))
-    return f"{_place(source, lines, path)}{key + ': ' if key else ''}{text}"
-
-
-def _keys(kind: type, path: Places) -> tuple[str, ...]:
-    """Return the keys that are allowed in the section at this path; none for something in a list."""
-    for part in path:
-        hint = get_type_hints(kind).get(str(part)) if issubclass(kind, Settings) else None
-        below = [one for one in (hint, *get_args(hint)) if isinstance(one, type) and issubclass(one, Settings)]
-        if not below:
-            return ()
-        kind = below[0]
-    return kind.__struct_fields__ if issubclass(kind, Settings) else ()
-
-
-def _path_of(key: str) -> Places:
-    """Return `limits[3].name` as ("limits", 3, "name")."""
-    return tuple(int(part[1:-1]) if part.startswith("[") else part for part in re.findall(r"\[\d+\]|[^.\[\]]+", key))
-
-
-def _place(source: str, lines: Lines | None, path: Places) -> str:
-    return f"{source}: " if lines is None else f"{source}:{lines.line(path)}: "
-
-
-def _wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
-    """Yield the name of each configured condition that cannot run, and why."""
-    from cluster.conditions.chains import check_sources
-
-    most = config.folding.conditions
-    if len(config.conditions) > most:
-        yield list(config.conditions)[most], f"more than {most} conditions, the limit in folding.conditions"
-        return
-    known = {}
-    for name in config.conditions:
-        try:
-            known[name] = config.definition(name)
-        except (FilterError, RefusedError) as error:
-            yield name, str(error)
-    for name in known if len(known) == len(config.conditions) else ():
-        try:
-            check_sources(known[name], known)
-        except RefusedError as error:
-            yield name, str(error)
-
-
-def _contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
-    """Yield settings that contradict each other: the key to change, and why. guarded: as for `load_config`."""
-    port = config.client_port
-    last = port.port + config.layers.connection_points - 1
-    if port.port and last > 65535:
-        yield ("client_port.port", f"connection point ports end at {last}, the limit is 65535")
-    last = (config.mqtt.port or 0) + config.layers.connection_points - 1
-    if config.mqtt.port and last > 65535:
-        yield ("mqtt.port", f"connection point ports end at {last}, the limit is 65535")
-    if guarded and port.needs_tls:
-        accepted = "no-tls, or true for a port without users as well" if port.needs_users else "true"
-        yield (
-            "client_port.host",
-            f"{port.host} is open to others and there is no TLS: name a certificate in client_port.tls "
-            f'("kittiwake tls new HOST" makes one for a trial), or set client_port.insecure: {accepted}',
-        )
-    metrics = config.metrics
-    if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
-        yield (
-            "metrics.host",
-            f"{metrics.host} is not loopback and anybody there can read the metrics; "
-            "set metrics.token_file, or metrics.insecure to true to accept that",
-        )
-    if guarded and not is_loopback(config.web.host) and config.web_tls is None and config.web.insecure is None:
-        yield (
-            "web.host",
-            f"{config.web.host} is open to others and there is no TLS: name a certificate in web.tls, "
-            "or set web.insecure: no-tls behind a proxy that has one",
-        )
-    for proxy in config.web.proxies:
-        try:
-            ipaddress.ip_network(proxy, strict=False)
-        except ValueError:
-            yield ("web.proxies", f"{proxy!r} is no IP address or network, such as 10.0.0.0/8")
-    if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
-        yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
-    if config.durable.expires_s > config.durable.expires_s_max:
-        yield ("durable.expires_s", "above durable.expires_s_max")
-    if config.output.all and config.output.path is None:
-        yield ("output.all", "nothing is written without output.path")
-    if config.output.compact_to_bytes < config.output.compact_below_bytes:
-        yield ("output.compact_to_bytes", "below output.compact_below_bytes")
-    if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:
-        yield ("timing.role_lost_ms", "below two heartbeats of timing.role_heartbeat_ms")

@@ -1,0 +1,79 @@
+"""What is wrong with a configuration although each of its values has the right type and range."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+
+from cluster.config.sections import (
+    Config,
+)
+from cluster.errors import FilterError, RefusedError
+from cluster.loopback import is_loopback
+
+
+def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
+    """Yield the name of each configured condition that cannot run, and why."""
+    from cluster.conditions.chains import check_sources
+
+    most = config.folding.conditions
+    if len(config.conditions) > most:
+        yield list(config.conditions)[most], f"more than {most} conditions, the limit in folding.conditions"
+        return
+    known = {}
+    for name in config.conditions:
+        try:
+            known[name] = config.definition(name)
+        except (FilterError, RefusedError) as error:
+            yield name, str(error)
+    for name in known if len(known) == len(config.conditions) else ():
+        try:
+            check_sources(known[name], known)
+        except RefusedError as error:
+            yield name, str(error)
+
+
+def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
+    """Yield settings that contradict each other: the key to change, and why. guarded: as for `load_config`."""
+    port = config.client_port
+    last = port.port + config.layers.connection_points - 1
+    if port.port and last > 65535:
+        yield ("client_port.port", f"connection point ports end at {last}, the limit is 65535")
+    last = (config.mqtt.port or 0) + config.layers.connection_points - 1
+    if config.mqtt.port and last > 65535:
+        yield ("mqtt.port", f"connection point ports end at {last}, the limit is 65535")
+    if guarded and port.needs_tls:
+        accepted = "no-tls, or true for a port without users as well" if port.needs_users else "true"
+        yield (
+            "client_port.host",
+            f"{port.host} is open to others and there is no TLS: name a certificate in client_port.tls "
+            f'("kittiwake tls new HOST" makes one for a trial), or set client_port.insecure: {accepted}',
+        )
+    metrics = config.metrics
+    if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
+        yield (
+            "metrics.host",
+            f"{metrics.host} is not loopback and anybody there can read the metrics; "
+            "set metrics.token_file, or metrics.insecure to true to accept that",
+        )
+    if guarded and not is_loopback(config.web.host) and config.web_tls is None and config.web.insecure is None:
+        yield (
+            "web.host",
+            f"{config.web.host} is open to others and there is no TLS: name a certificate in web.tls, "
+            "or set web.insecure: no-tls behind a proxy that has one",
+        )
+    for proxy in config.web.proxies:
+        try:
+            ipaddress.ip_network(proxy, strict=False)
+        except ValueError:
+            yield ("web.proxies", f"{proxy!r} is no IP address or network, such as 10.0.0.0/8")
+    if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
+        yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
+    if config.durable.expires_s > config.durable.expires_s_max:
+        yield ("durable.expires_s", "above durable.expires_s_max")
+    if config.output.all and config.output.path is None:
+        yield ("output.all", "nothing is written without output.path")
+    if config.output.compact_to_bytes < config.output.compact_below_bytes:
+        yield ("output.compact_to_bytes", "below output.compact_below_bytes")
+    if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:
+        yield ("timing.role_lost_ms", "below two heartbeats of timing.role_heartbeat_ms")

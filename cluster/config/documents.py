@@ -1,0 +1,87 @@
+"""Any YAML file as typed settings, with errors that name file, line and key."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar, get_args, get_type_hints
+
+import msgspec
+
+from cluster.config.sections import (
+    Settings,
+)
+from cluster.errors import ConfigError
+
+if TYPE_CHECKING:
+    from cluster.yaml_lines import Lines
+
+Places = tuple[str | int, ...]
+"""Where something stands in a document: ("limits", 3, "name")."""
+
+CONFIG_BYTES = 1 << 20
+
+T = TypeVar("T")
+
+
+def settings_from(document: Any, kind: type[T], source: str, lines: Lines | None = None, within: Places = ()) -> T:
+    """Return a parsed document as settings of any kind. Raises ConfigError, which names the key and the source.
+
+    within: where the document stands in the one that `lines` are of.
+    """
+    try:
+        return msgspec.convert(document, kind) if lines is None else lines.convert(document, kind, within)
+    except msgspec.ValidationError as error:
+        raise ConfigError(_readable(error, kind, source, lines, within)) from error
+
+
+def read_yaml(path: str | Path) -> Any:
+    """Return what a YAML file of at most CONFIG_BYTES holds. Raises ConfigError, which names the file."""
+    return read_lines(path).value
+
+
+def read_lines(path: str | Path) -> Lines:
+    """Return what a YAML file holds, with its lines. Raises as `read_yaml`."""
+    from cluster.yaml_lines import Lines  # yaml is no dependency of client machines
+
+    try:
+        text = Path(path).read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from error
+    return Lines(text, str(path), CONFIG_BYTES)
+
+
+def _readable(error: msgspec.ValidationError, kind: type, source: str, lines: Lines | None, within: Places) -> str:
+    """Return a message of msgspec, which ends in the key as `$.flow.queue_bytes`, with the line and the key first."""
+    text, _, place = str(error).partition(" - at `")
+    key = place.rstrip("`").removeprefix("$").lstrip(".")
+    unknown = re.fullmatch(r"Object contains unknown field `(.*)`", text)
+    if unknown is not None:
+        wrong = unknown[1]
+        near = difflib.get_close_matches(wrong, _keys(kind, path_of(key)), 1)
+        key = f"{key}.{wrong}".removeprefix(".")
+        text = "no such key" + (f" (did you mean {near[0]}?)" if near else "")
+    path = (*within, *path_of(key))
+    key = ".".join(filter(None, (*map(str, within), key)))
+    return f"{place_of(source, lines, path)}{key + ': ' if key else ''}{text}"
+
+
+def _keys(kind: type, path: Places) -> tuple[str, ...]:
+    """Return the keys that are allowed in the section at this path; none for something in a list."""
+    for part in path:
+        hint = get_type_hints(kind).get(str(part)) if issubclass(kind, Settings) else None
+        below = [one for one in (hint, *get_args(hint)) if isinstance(one, type) and issubclass(one, Settings)]
+        if not below:
+            return ()
+        kind = below[0]
+    return kind.__struct_fields__ if issubclass(kind, Settings) else ()
+
+
+def path_of(key: str) -> Places:
+    """Return `limits[3].name` as ("limits", 3, "name")."""
+    return tuple(int(part[1:-1]) if part.startswith("[") else part for part in re.findall(r"\[\d+\]|[^.\[\]]+", key))
+
+
+def place_of(source: str, lines: Lines | None, path: Places) -> str:
+    return f"{source}: " if lines is None else f"{source}:{lines.line(path)}: "
