@@ -15,6 +15,7 @@ import msgspec
 
 from cluster.errors import KittiwakeError
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
+from cluster.messages.ids import subscription_id
 from cluster.verdict import judged
 
 POLL_S = 0.05
@@ -153,7 +154,13 @@ class Admin:
             if subscription is None:
                 raise KittiwakeError("why needs a client's id and the number of its subscription, or an id")
             who = {"subscription": subscription}
-        facts = await self._request("why", {**who, "publisher": publisher, "sequence": sequence})
+        publication = {"publisher": publisher, "sequence": sequence}
+        facts = await self._request("why", who | publication)
+        if not facts and client_id:  # by its id the coordinator does not find a durable client that is away
+            for row in (await self.clients(client_id, "name", 1))["clients"]:
+                if row["client_id"] == client_id:
+                    who = {"subscription": subscription_id(row["client"], number)}
+                    facts = await self._request("why", who | publication)
         return judged(facts, attributes, sequence if publisher else None)
 
     async def autoscaler(self, action: str = "explain", **arguments: Any) -> Document:

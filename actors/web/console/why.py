@@ -21,7 +21,7 @@ from cluster.admin import Admin, Document
 from cluster.client.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.errors import FilterError, KittiwakeError, RejectedError
-from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK, subscription_id
+from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
@@ -102,10 +102,7 @@ async def way_to(
     if number is None:
         number = 0 if client is None else await _likeliest(client, publication, recipients, config)
     attributes, publisher, sequence, _, _ = publication
-    who: Document = {"client_id": client_id}
-    if client is not None:  # by its id the coordinator finds only a client that is connected
-        who = {"subscription": subscription_id(client["client"], number)}
-    why = await admin.why(attributes, **who, publisher=publisher, sequence=sequence)
+    why = await admin.why(attributes, client_id=client_id, number=number, publisher=publisher, sequence=sequence)
     subscription = (why.get("subscriber") or {}).get("subscription")
     return {
         **way_of(publication, recipients, client_id, why, client).shown(),
