@@ -21,6 +21,7 @@ import msgspec
 
 from cluster.errors import FilterError
 from cluster.language import tree
+from cluster.language.context import names_in
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
@@ -103,6 +104,9 @@ def read_subscription(
 def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
     """Return the filter and the text of its rule, which the connection point reads; "" without one."""
     condition, begin = filter_and_rule(text, limits)
+    for name in names_in(text):
+        reason = f"an MQTT client has no context to give ${name} a value: write the value, text in quotes"
+        raise FilterError(reason, position=text.find(f"${name}"))
     rule = "" if begin is None else text[begin:].strip()
     if begin is not None and not rule:
         raise FilterError("a rule is missing behind 'then'", position=begin)
