@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cluster.errors import RefusedError
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.language.tree import Comparison, Membership, walk
 from cluster.messages import Definition
@@ -43,7 +44,7 @@ def _circle(definition: Definition, known: Mapping[str, Definition]) -> list[str
 def _asked_for(filter: str) -> list[str]:
     """Return the texts with which a filter compares the attribute `condition` for equality."""
     values: list[object] = []
-    for node, _ in walk(tree_of_text(filter)):
+    for node, _ in walk(tree_of_text(filter, WIDEST_LIMITS)):
         if isinstance(node, Comparison) and (node.attribute, node.operator) == (NAME_ATTRIBUTE, "=="):
             values.append(node.value)
         elif isinstance(node, Membership) and node.attribute == NAME_ATTRIBUTE:

@@ -14,6 +14,7 @@ from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import names_in
 from cluster.language.filter import read_filter
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
@@ -109,6 +110,10 @@ def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
     filter = read_filter(written, limits)
     if rule is None:
         raise FilterError("a condition needs a rule, such as 'then when no2 > 40 per station'", position=len(text))
+    for shown in rule.show or ():
+        if len(shown.name.encode()) > limits.name_bytes:
+            reason = f"the name {shown.name!r} in 'show' has more than {limits.name_bytes} bytes: name it with 'as'"
+            raise FilterError(reason, limit=limits.name_bytes)
     _check_text(f"{filter.text} then {rule.text}")
     return filter.text, msgspec.structs.replace(rule, shared=False).text
 
@@ -135,7 +140,7 @@ def check_subscription(definition: Definition, limits: FilterLimits) -> None:
 
 
 def _narrowed(definition: Definition) -> Tree:
-    parts = [tree_of_text(definition.filter)]
+    parts = [tree_of_text(definition.filter, WIDEST_LIMITS)]
     is_restricted = definition.receives != UNRESTRICTED
     if definition.of:
         parts += [member_of(NAME_ATTRIBUTE, definition.of), Not(member_of("what", NOTICES))]

@@ -47,7 +47,8 @@ class FilterTask(NamedTuple):
         try:
             filter, rule = read_subscription(self.text, self.limits)
             if rule is not None and rule.shared:
-                shared = shared_definition(self.text, self.permission.receives, self.limits)
+                limits = self.permission.filter_limits(self.limits)
+                shared = shared_definition(self.text, self.permission.receives, limits)
                 return ParsedSubscription(Work.merges - before, None, self.text, None, shared_form(shared), shared)
             form = b""
             if not names_in(filter):

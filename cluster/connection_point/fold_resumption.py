@@ -20,10 +20,7 @@ from cluster.connection_point.session_rules import Sequences
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
 from cluster.folding.subscription import read_subscription
-from cluster.language import FilterLimits
-
-ACCEPTED = FilterLimits(1 << 30, 64, 1 << 30, 1 << 30, 1 << 30, 1 << 30, 1 << 30)
-"""For subscriptions that a session holds already: they stay although the configuration may allow less by now."""
+from cluster.language.limits import WIDEST_LIMITS
 
 _moved = msgspec.msgpack.Decoder(dict[int, MovedFold]).decode
 
@@ -65,7 +62,7 @@ class FoldResumption:
         assert durable is not None, "not durable"
         for number, held in durable.subscriptions.items():
             try:
-                filter, query = read_subscription(held.filter, ACCEPTED)
+                filter, query = read_subscription(held.filter, WIDEST_LIMITS)
             except FilterError as error:
                 folded = self._folds.begin(session, number, held.filter, None)
                 reason = f"this release cannot read the subscription: {error}"

@@ -28,3 +28,5 @@ class FilterLimits(msgspec.Struct, frozen=True):
 
 
 DEFAULT_LIMITS = FilterLimits()
+WIDEST_LIMITS = FilterLimits(1 << 30, 64, 1 << 30, 1 << 30, 1 << 30, 1 << 30, 1 << 30)
+"""For reading a filter again that was accepted before, whatever the configuration allowed then or allows by now."""

@@ -74,6 +74,17 @@ class Permission:
         self.unrestricted_receive = self._receive == _EVERYWHERE
         self.unrestricted_publish = self._publish == _EVERYWHERE and not self._set
 
+    @property
+    def names_conditions(self) -> bool:
+        """Whether the role's `receive` asks for the attribute `condition`."""
+        return bool(self._granted_results)
+
+    def filter_limits(self, limits: FilterLimits) -> FilterLimits:
+        """Return the cluster's limits for a filter, lowered to those of the role."""
+        if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
+            return msgspec.structs.replace(limits, conjunctions=self.limits.conjunctions)
+        return limits
+
     def joined(self, tree: Tree | None, limits: FilterLimits) -> NormalForm:
         """Return the normal form of what a subscription gets: what both its filter and the permission let through.
 
@@ -81,8 +92,7 @@ class Permission:
         Raises: FilterError, which names the permission if the filter alone would do.
         """
         wanted = EVERYTHING if tree is None else tree
-        if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
-            limits = msgspec.structs.replace(limits, conjunctions=self.limits.conjunctions)
+        limits = self.filter_limits(limits)
         if self.unrestricted_receive:
             return normal_form(wanted, limits)
         if self._receive_tree is None:

@@ -92,8 +92,9 @@ class ConditionRequests:
             if frame.action != "list":
                 session.permission.check_defines(frame.name)
             if frame.action in ("define", "replace"):
-                definition = read_definition(frame.name, frame.filter, frame.of, self._limits)
-                check_subscription(replace(definition, receives=session.permission.receives), self._limits)
+                limits = session.permission.filter_limits(self._limits)
+                definition = read_definition(frame.name, frame.filter, frame.of, limits)
+                check_subscription(replace(definition, receives=session.permission.receives), limits)
         except (FilterError, RefusedError) as error:
             position = error.position if isinstance(error, FilterError) else None
             self._shared.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))

@@ -20,6 +20,7 @@ from cluster.errors import FilterError
 from cluster.language import FilterLimits, encode_normal
 from cluster.language.context import Context, OpenPredicate, filled, names_in, names_of, open_predicates, widest
 from cluster.language.evaluate import evaluate
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING, NormalForm
 from cluster.language.slack import with_slack
 from cluster.language.text import filter_and_rule
@@ -31,7 +32,6 @@ from cluster.wire.columns import UINT32, UINT64
 
 REMEMBERED = 10_000
 """How many notifications of a client's subscriptions with initial="valid" are remembered; about 250 bytes each."""
-_NO_LIMITS = FilterLimits(*[1 << 30] * len(FilterLimits.__struct_fields__))
 
 _decode_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
@@ -135,7 +135,7 @@ class ContextFilters:
         filters = cls(context, valid)
         for number, text in texts.items():
             if names_in(text):
-                filter = filters._filter_of(filter_and_rule(text, _NO_LIMITS)[0], slack=False)
+                filter = filters._filter_of(filter_and_rule(text, WIDEST_LIMITS)[0], slack=False)
                 if filter.predicates:
                     filters.add(number, filter)
         return filters if filters.by_number else None

@@ -131,3 +131,28 @@ async def test_a_restricted_publisher_cannot_address_another_permission():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "ana") as ana:
         with pytest.raises(RejectedError, match="written by conditions alone"):
             await ana.publish({"district": 3, "condition": "c", "condition_scope": "all"})
+
+
+@pytest.mark.parametrize("text", ["x > 0", "x > $low", "x > 0 then only x > 0", "x > 0 or condition == 'other'"])
+@pytest.mark.parametrize("durable", [False, True])
+@conversation
+async def test_a_permission_that_names_a_condition_adds_no_results_to_a_filter_for_readings(text, durable):
+    async with LocalCluster(users=users()) as cluster, as_user(cluster, "boss") as boss:
+        await boss.define("city", SUM)
+        async with as_user(cluster, "guest", durable=durable) as guest:
+            await guest.set_context(low=0, name="city")
+            readings, results = await guest.subscribe(text), await guest.subscribe("condition == $name")
+            await boss.publish_many(READINGS)
+            assert (values(await rest(readings)), values(await rest(results))) == ([1], [100, 101])
+            assert await rest(await guest.subscribe("x > 1", initial="valid")) == []
+
+
+@conversation
+async def test_a_roles_limit_of_conjunctions_holds_for_conditions_and_shared_rules():
+    document = users() | {"roles": ROLES | {"three": ROLES["three"] | {"limits": {"conjunctions": 2}}}}
+    text = "a > 1 or b > 1 or c > 1 then every 1s"
+    async with LocalCluster(users=document) as cluster, as_user(cluster, "ana") as ana:
+        with pytest.raises(FilterError, match="more than 2 conjunctions"):
+            await ana.subscribe(f"{text} shared")
+        with pytest.raises(FilterError, match="more than 2 conjunctions"):
+            await ana.define("ana/large", text)
