@@ -8,7 +8,8 @@ packed anew, as the client's map might name an attribute twice: no reader may fi
 
 Results of conditions follow from many readings, so their attributes do not say who may see them. A user with a filter
 as its permission gets those of conditions that see exactly what it may receive, and those that the filter grants by
-naming the attribute `condition`.
+name: `condition` with `==`, `in` or `starts_with`. Any other test, such as `condition != 'faulty'`, is taken to be
+about an ordinary attribute of readings, and grants no result.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from cluster.conditions.definition import scope_of
 from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
 from cluster.language.holds import normal_matches
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import NormalForm, conjunctions_naming
+from cluster.language.normal import AnyAtom, NormalForm, OneOf, Pattern, conjunctions_naming
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
@@ -50,13 +51,15 @@ class Permission:
     limits:                of the role.
     receives, publishes:   `all`, `none` or a filter's text, for people.
     defines:               which conditions the user may define: `none`, `own` or `all`.
+    names_conditions:      the role's `receive` asks for the attribute `condition`.
     unrestricted_receive:  the user may receive everything.
     unrestricted_publish:  the user may publish everything, and nothing is written into it.
     """
 
     __slots__ = (
         *("_given", "_publish", "_receive", "_receive_tree", "_set", "limits", "publishes", "receives", "role"),
-        *("_granted_results", "_scope", "defines", "unrestricted_publish", "unrestricted_receive", "user"),
+        *("_granted_results", "_scope", "defines", "names_conditions"),
+        *("unrestricted_publish", "unrestricted_receive", "user"),
     )
 
     def __init__(self, user: str, role: str, given: Role) -> None:
@@ -70,14 +73,10 @@ class Permission:
         self._set = {name: msgspec.Raw(_encode(filled_value(value, user))) for name, value in given.set.items()}
         self.defines = given.define
         self._scope = scope_of(self.receives)
-        self._granted_results = conjunctions_naming(self._receive, NAME_ATTRIBUTE)
+        self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
+        self._granted_results = tuple(atoms for atoms in self._receive if any(map(_grants_by_name, atoms)))
         self.unrestricted_receive = self._receive == _EVERYWHERE
         self.unrestricted_publish = self._publish == _EVERYWHERE and not self._set
-
-    @property
-    def names_conditions(self) -> bool:
-        """Whether the role's `receive` asks for the attribute `condition`."""
-        return bool(self._granted_results)
 
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
         """Return the cluster's limits for a filter, lowered to those of the role."""
@@ -194,6 +193,12 @@ def _with_payload_of_attributes(publication: bytes) -> bytes:
     _, payload = message_of(values, "")
     carried = content_attributes(msgspec.structs.replace(content, payload=payload), PIECE_BYTES)
     return _encode(carried | {name: value for name, value in _raw_values(publication).items() if name in values})
+
+
+def _grants_by_name(atom: AnyAtom) -> bool:
+    if isinstance(atom, OneOf) or (isinstance(atom, Pattern) and atom.operator == "starts_with"):
+        return atom.attribute == NAME_ATTRIBUTE and not atom.negated
+    return False
 
 
 def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:

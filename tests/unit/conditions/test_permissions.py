@@ -156,3 +156,18 @@ async def test_a_roles_limit_of_conjunctions_holds_for_conditions_and_shared_rul
             await ana.subscribe(f"{text} shared")
         with pytest.raises(FilterError, match="more than 2 conjunctions"):
             await ana.define("ana/large", text)
+
+
+@pytest.mark.parametrize(
+    ("receive", "granted"),
+    [("condition != 'faulty'", []), ("exists condition", []), ("condition starts_with 'ci'", [100, 101])],
+)
+@conversation
+async def test_a_role_gets_results_only_of_conditions_that_it_names(receive, granted):
+    document = users() | {"roles": ROLES | {"public": {"receive": receive}}}
+    async with LocalCluster(users=document) as cluster, as_user(cluster, "boss") as boss:
+        await boss.define("city", SUM)
+        async with as_user(cluster, "guest") as guest:
+            results = await guest.subscribe("condition == 'city'")
+            await boss.publish_many(READINGS)
+            assert values(await rest(results)) == granted
