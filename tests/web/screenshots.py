@@ -16,18 +16,19 @@ from tests.web.demo import staying_demo
 FOLDER = Path(__file__).parents[2] / "actors" / "web" / "screenshots"
 PHONE = {"width": 390, "height": 844, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}
 FOR_THE_MANUAL = {
-    "desktop": ("?limit=50", {}),
-    "station": ("?limit=50", {"color_scheme": "dark"}),
-    "phone": ("?limit=50", {**PHONE, "locale": "es-ES"}),
-    "wall": ("?wall&limit=50", {"width": 3840, "height": 2160, "color_scheme": "dark"}),
+    "desktop": ("?limit=40", {}),
+    "station": ("?limit=40", {"color_scheme": "dark"}),
+    "phone": ("?limit=40", {**PHONE, "locale": "es-ES"}),
+    "wall": ("?wall&limit=40", {"width": 3840, "height": 2160, "color_scheme": "dark"}),
 }
 BLINDNESSES = ("protanopia", "deuteranopia", "tritanopia")
 FOR_REVIEW = {
     "alarms": ("?quantity=o3&limit=40&hours=8&alarms", {}),
-    **dict.fromkeys(BLINDNESSES, ("?limit=50", {})),
+    **dict.fromkeys(BLINDNESSES, ("?limit=40", {})),
 }
 KEPT_WIDTH = 1920
-RUSH_HOUR = "#map:has(.level-1):has(.level-2):has(.level-3)"
+RUSH_HOUR = "#map:has(.level-3)"
+AWAITED = {"alarms": ".alarms", "wall": "#map:has(.level-2)"}  # a wall goes on to ozone too soon to wait for red
 
 
 async def take(browser, url, name, options, folder):
@@ -42,7 +43,7 @@ async def take(browser, url, name, options, folder):
             await page.get_by_text("Show as a table").click()
             await page.mouse.move(0, 0)
         await page.locator(".status.good").wait_for()
-        await page.locator(".alarms" if name == "alarms" else RUSH_HOUR).wait_for()
+        await page.locator(AWAITED.get(name, RUSH_HOUR)).wait_for()
         image = Image.open(io.BytesIO(await page.screenshot()))
     image.thumbnail((KEPT_WIDTH, KEPT_WIDTH), Image.Resampling.LANCZOS)
     image.save(folder / f"{name}.webp", quality=88)

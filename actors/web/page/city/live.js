@@ -71,7 +71,7 @@ export class Live {
   /** How many seconds of readings pass in a second; null while their clock stands still. */
   get pace() {
     const steps = this.#steps;
-    if (steps.length < 2) return null;
+    if (steps.length < 3) return null;
     const [first, last] = [steps[0], steps[steps.length - 1]];
     const spanMs = last.atMs - first.atMs;
     const stopped = performance.now() - last.atMs > Math.max(3000, spanMs);
