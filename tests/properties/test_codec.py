@@ -46,6 +46,10 @@ def draw(kind: Any, rng: random.Random) -> Any:
         return None
     if origin is list:
         return [draw(parts[0], rng) for _ in range(rng.choice((0, 1, 3, 20)))]
+    if origin is typing.Literal:
+        return rng.choice(parts)
+    if origin is tuple and parts[-1] is Ellipsis:
+        return tuple(draw(parts[0], rng) for _ in range(rng.randint(0, 3)))
     if origin is tuple:
         return tuple(draw(part, rng) for part in parts)
     if origin is dict:
