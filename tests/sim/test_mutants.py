@@ -45,6 +45,7 @@ KNOWN = {
     "move-forgets-the-numbers": 1,
     "move-forgets-the-rows": 1,
     "no-channel-recording": 25,
+    "no-digest": 18,
     "outbox-keeps-closed": 6,
     "reading-before-what-is-due": 1,
     "requests-not-waited": 17,

@@ -98,7 +98,7 @@ def ready_without_the_end(replace: Replace) -> None:
 
 
 @mutant(
-    "entries are lost on their way, and nobody compares what was sent with what came", seeds=10, scenario="matchers"
+    "entries are lost on their way, and nobody compares what was sent with what came", seeds=40, scenario="matchers"
 )
 def no_digest(replace: Replace) -> None:
     original = GroupTransfer.arrived
