@@ -12,10 +12,9 @@ HOSTILE = "<img src=x onerror=alert(1)>\"'&a=#?%שלום" + "W" * 80
 
 async def tab_to(page, target):
     """Press Tab until the target has the focus, which must then be visible."""
-    element = await target.element_handle()
-    behind = await element.evaluate("e => e.compareDocumentPosition(document.activeElement) & 4")
+    behind = await target.evaluate("e => e.compareDocumentPosition(document.activeElement) & 4")
     for _ in range(40):
-        if await element.evaluate("e => e === document.activeElement && getComputedStyle(e).outlineStyle !== 'none'"):
+        if await target.evaluate("e => e === document.activeElement && getComputedStyle(e).outlineStyle !== 'none'"):
             return
         await page.keyboard.press("Shift+Tab" if behind else "Tab")
     raise AssertionError(f"Tab does not reach {target}")
@@ -79,7 +78,7 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
         await expect(page.locator(".stops li")).to_contain_text(stops)
 
         await press(page, "link", "Try")
-        await tab_to(page, page.get_by_label("Filter"))
+        await tab_to(page, page.get_by_label("Filter", exact=True))
         await page.keyboard.insert_text('__proto__ != "🐦" and n > )')
         await expect(page.locator("mark")).to_have_text(")")
         await page.keyboard.press("Backspace")
