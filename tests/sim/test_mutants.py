@@ -26,7 +26,7 @@ KNOWN = {
     "both-homes-fold": 1,
     "claims-not-taken-up": 3,
     "clock-runs-in-a-recovery": 2,
-    "closed-comes-again": 67,
+    "closed-comes-again": 33,
     "condition-changes-instance": 1,
     "condition-lost-too-soon": 2,
     "context-left-at-the-former-home": 10,
