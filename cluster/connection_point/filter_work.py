@@ -19,6 +19,8 @@ from cluster.connection_point.records import Connection
 from cluster.connection_point.shared import Shared
 from cluster.users.budgets import Bucket
 
+MERGE_US: Final = 6
+"""What each merge costs that the normal form took (`language/normalise.py`), also if the filter was refused."""
 BURST_S: Final = 25
 """What a user has not used for so long is there for it: a client opens all its subscriptions as it connects. With the
 default of 20 ms a second these are 10,000 of the usual kind at once."""

@@ -10,6 +10,7 @@ from cluster.connection_point.context.switching import ContextSwitching
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_parsing import FilterParsing
+from cluster.connection_point.filter_work import MERGE_US
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.receive_permissions import ReceivePermissions
@@ -31,8 +32,6 @@ DURABLE_POLICIES = ("block", "drop_oldest")
 CHANGE_US = 20
 """What a change costs, in microseconds; and one more for every two bytes of its filter, and for every ten bytes of the
 normal form."""
-MERGE_US = 6
-"""What each merge costs that the normal form took (`language/normalise.py`), also if the filter was refused."""
 
 
 class SubscriptionIntake:

@@ -21,11 +21,10 @@ from cluster.conditions.definition import (
 )
 from cluster.config import Config
 from cluster.connection_point.filter_parsing import FilterParsing
-from cluster.connection_point.filter_work import FilterWork
+from cluster.connection_point.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.receive_permissions import ReceivePermissions
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.shared import Shared
-from cluster.connection_point.subscription_intake import MERGE_US
 from cluster.errors import FilterError, RefusedError
 from cluster.folding.subscription import may_be_shared
 from cluster.language.normalise import Work

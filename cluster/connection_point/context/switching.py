@@ -28,7 +28,7 @@ from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.context.barrier import MatcherBarrier
 from cluster.connection_point.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
-from cluster.connection_point.filter_work import FilterWork
+from cluster.connection_point.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
@@ -48,8 +48,8 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, SetContext
 
 WAIT = 0
-REQUEST_US, BIND_US, FILE_US, MERGE_US = 20, 10, 20, 6
-"""About what it costs to take a request, to bind a predicate, to make or send a filing, and each merge for it."""
+REQUEST_US, BIND_US, FILE_US = 20, 10, 20
+"""About what it costs to take a request, to bind a predicate, and to make or send a filing."""
 TURN_US, ROUND_US = 500, 3000
 """Work for one client at a time, and for all in one round; the last piece may go over it."""
 WAITING_MOST = 256
