@@ -49,7 +49,10 @@ _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 @dataclass(slots=True)
 class _StateUnderway:
-    """The encoded rules of a session. offset: of the piece that was sent `attempts` times, last at `sent_ms`."""
+    """The state of a session's rules on its way to the client's next connection point, in pieces.
+
+    offset: where the current piece begins in `state`. attempts, sent_ms: how often it was sent, and when last.
+    """
 
     session: Session
     successor: ClientKey

@@ -1,4 +1,4 @@
-"""Has the defined conditions run, and answers those who define, remove and list them.
+"""Keeps the defined conditions running, and answers requests to define, remove and list them.
 
 A change of the list (`definitions.py`) is on disk before any connection point gets it. A condition runs wherever its
 durable session lives; one without a session is started at the connection point with the fewest durable sessions. Two

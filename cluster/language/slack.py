@@ -22,7 +22,7 @@ _AROUND_THE_EARTH_METRES = 2 * math.pi * geo.EARTH_RADIUS_METRES
 
 
 def with_slack(exact: Tree, *, widens: bool) -> Tree:
-    """Return what to file for a bound predicate. widens: as in `OpenPredicate`."""
+    """Return the predicate for matchers: a circle or box made larger if `widens`, else smaller; others as given."""
     slack = SLACK if widens else -SLACK
     if isinstance(exact, NearPoint) and exact.metres < _AROUND_THE_EARTH_METRES:
         return replace(exact, metres=exact.metres * (1 + slack))

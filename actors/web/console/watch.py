@@ -16,7 +16,7 @@ from cluster.errors import KittiwakeError
 T = TypeVar("T")
 
 FRESH_S = 0.9
-"""For so long an answer is shared; the page asks each second."""
+"""How long an answer of the coordinator is reused for all open consoles, each of which asks once a second."""
 SAMPLE_S = 5.0
 SAMPLES: Final = 720
 DECISIONS: Final = 100
