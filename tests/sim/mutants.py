@@ -148,7 +148,7 @@ def acknowledge_out_of_order(replace: Replace) -> None:
 def first_delivered_counts_for_all(replace: Replace) -> None:
     def delivered(self: ExitPoint, tokens: list[int]) -> None:
         for token in tokens:
-            known = self._tokens.pop(token, None)
+            known = self._settlement.tokens.pop(token, None)
             if known is not None and known[2].waits:
                 known[2].waits = 0
                 self._settle(known[0], known[1])
