@@ -17,6 +17,8 @@ from cluster.wire.content import CONTENT, take_content
 
 ALL = 1024
 PER_BATCH = 8
+STEP_LEAST = 64
+"""Of a batch with more than PER_BATCH publications, one in so many is counted at most; always one."""
 HALF = 1 << 13
 
 _decode = msgspec.msgpack.Decoder(dict[str, object]).decode
@@ -36,9 +38,10 @@ class RecentAttributes:
         count = len(sizes)
         self._batches += 1
         looked_at = self._present.readings + self._former.readings
-        step = 1 if looked_at < ALL and count <= ALL else -(-count // PER_BATCH)
+        takes_all = count <= (ALL if looked_at < ALL else PER_BATCH)
+        step = 1 if takes_all else max(-(-count // PER_BATCH), min(count, STEP_LEAST))
         # Each batch begins at another place, as publications come in patterns.
-        chosen = range(self._batches * 7919 % max(step, 1), count, max(step, 1))
+        chosen = range(self._batches * 7919 % step, count, step)
         begin = at = 0
         for place in chosen:
             begin += sum(sizes[at:place])

@@ -47,9 +47,7 @@ class Busiest:
         step = -(-count // SAMPLE)
         # Each batch begins at another offset, as hits are sorted by publication, and publications come in patterns.
         seen = hits[self._batches * 7919 % step :: step].tolist()
-        counts = self._counts
-        for subscription in seen:
-            counts[subscription] = counts.get(subscription, 0) + 1
+        self._counts.update(seen)
         self._total += len(seen)
         if self._total >= 2 * HALF_SAMPLES:
             self._fade()

@@ -41,6 +41,17 @@ class Histogram:
             self.counts[place] += int(count)
         self.sum += float(some @ weights)
 
+    def add_ages(self, times: list[int], now: int) -> None:
+        """Count how long before `now` each of these ascending times was; 0 for a later one. Cost: a step a bucket."""
+        left = bisect_left(times, now)
+        self.add(0, len(times) - left)
+        self.sum += now * left - sum(times[:left])
+        while left:
+            place = bisect_left(self.bounds, now - times[left - 1])
+            older = bisect_left(times, now - self.bounds[place]) if place < len(self.bounds) else 0
+            self.counts[place] += left - older
+            left = older
+
     @property
     def state(self) -> list[int]:
         """The counts, and behind them the sum, rounded: what a report holds of it."""

@@ -118,6 +118,9 @@ class Measures:
         if len(runs) == 1:
             self._delay.add(max(now_us - runs[0][2], 0), len(message.publication) // 4)
             return
+        if 4 * len(runs) == len(message.publication):  # one notification of each run, as from devices
+            self._delay.add_ages(sorted(map(itemgetter(2), runs)), now_us)
+            return
         # How many notifications are of each run's publications.
         counts = np.bincount(columns.u32(message.run)[columns.u32(message.publication)], minlength=len(runs))
         ages = [now_us - time_us if time_us < now_us else 0 for time_us in map(itemgetter(2), runs)]
