@@ -4,6 +4,7 @@ order:
     machine     joins answers, leaves out doubles, releases publications in order
     shared_groups  which member of a shared subscription gets a publication
     deliveries  the notifications of a batch, for each connection point
+    reading_deliveries  the same for the single readings of devices, at less cost
     settlement  which released runs are done, and who is told
     handover    publishers move to another exit point in a view change
     written     which released publications go to the matched output, and which are there already

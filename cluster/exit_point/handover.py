@@ -22,6 +22,8 @@ from collections import deque
 from collections.abc import MutableMapping
 from dataclasses import dataclass, field
 
+import msgspec
+
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -45,8 +47,7 @@ STEP_PUBLISHERS = 500
 """Looked at in one step, at about 3 microseconds each."""
 
 
-@dataclass(slots=True)
-class Pending:
+class Pending(msgspec.Struct, gc=False):
     """A released run that is not acknowledged yet.
 
     waits:    how many answers are missing: Delivered of connection points, and Stored if the publisher asked for it.

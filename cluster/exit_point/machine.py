@@ -36,6 +36,7 @@ from cluster.config import Config
 from cluster.exit_point.deliveries import deliveries
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.exit_point.matched import Found, merge
+from cluster.exit_point.reading_deliveries import only_connection_point, reading_delivery
 from cluster.exit_point.settlement import Settlement, settled_before
 from cluster.exit_point.shared_groups import keep_one_member
 from cluster.exit_point.written import Written
@@ -270,7 +271,7 @@ class ExitPoint:
             last = run.first_sequence + run.count - 1
             if doubles < run.count:
                 publisher.released = last
-            pending = Pending(0, run.client, last, [], outcome=(0, 0, doubles))
+            pending = Pending(0, run.client, last, [], False, (0, 0, doubles))
             if results[0].rejected or (doubles and publisher.refused):
                 found_broken = [
                     (run.first_sequence + at - first, reason)
@@ -285,18 +286,11 @@ class ExitPoint:
             owed.append((key, publisher, pending))
             first += run.count
         released = share.count - len(skipped)
-        found = merge(results)
         if self._written is not None:
             skipped |= self._written.undelivered(share.runs)
-        if skipped:
-            found = {place: one for place, one in found.items() if place not in skipped}
-        if found and self._written is not None:
-            self._write(share, results, found, skips, owed)
-        if self._writes_all:
-            found = {place: one for place, one in found.items() if one[1]}
-        if found:
-            self._hand_over(share, found, len(results) > 1, owed)
-        matched = len(found)
+        matched = None if skipped else self._hand_over_readings(share, results, skips, owed)
+        if matched is None:
+            matched = self._write_and_hand_over(share, results, skipped, skips, owed)
         counters = self.counters
         counters["released"] += released
         counters["rejected"] += rejected
@@ -328,6 +322,37 @@ class ExitPoint:
                 return
 
     # Handing over ------------------------------------------------------------------------------------------------
+
+    def _write_and_hand_over(
+        self, share: Share, results: list[Result], skipped: set[int], skips: list[int], owed: list[Waiting]
+    ) -> int:
+        """Write and deliver what has matched, without the publications in `skipped`; return how many have."""
+        found = merge(results)
+        if skipped:
+            found = {place: one for place, one in found.items() if place not in skipped}
+        if found and self._written is not None:
+            self._write(share, results, found, skips, owed)
+        if self._writes_all:
+            found = {place: one for place, one in found.items() if one[1]}
+        if found:
+            self._hand_over(share, found, len(results) > 1, owed)
+        return len(found)
+
+    def _hand_over_readings(
+        self, share: Share, results: list[Result], skips: list[int], owed: list[Waiting]
+    ) -> int | None:
+        """Like `_write_and_hand_over`, for a share that suits `reading_deliveries.py`; None for any other."""
+        if not 1 < share.count == len(share.runs) or self._writes_all:
+            return None
+        with_hits = [result for result in results if result.matched]
+        if len(with_hits) != 1 or with_hits[0].members or (slot := only_connection_point(with_hits[0])) is None:
+            return None
+        if self._written is not None:
+            self._write(share, results, merge(results), skips, owed)
+        message = reading_delivery(with_hits[0], owed, self._settlement.new_tokens)
+        self.counters["notifications"] += len(message.publication) // 4
+        self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
+        return len(message.runs)
 
     def _write(self, share: Share, results: list[Result], found: Found, skips: list[int], owed: list[Waiting]) -> None:
         """Write these publications to the matched output. Runs with `ack="stored"` wait until they are on disk."""

@@ -13,6 +13,7 @@ from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherK
 from cluster.messages import (
     CONNECTION_POINT,
     EXIT_POINT,
+    SESSION_BITS,
     Acknowledge,
     Instruction,
     Peer,
@@ -46,13 +47,27 @@ class Settlement:
         self.tokens[token] = waiting
         return token
 
+    def new_tokens(self, waiting: list[Waiting]) -> range:
+        """Return a new token for each of these runs."""
+        tokens = range(self._next_token, self._next_token + len(waiting))
+        self._next_token = tokens.stop
+        self.tokens.update(zip(tokens, waiting, strict=True))
+        return tokens
+
     def delivered(self, tokens: list[int]) -> Iterator[Waiting]:
-        """Take what a connection point has delivered; yield the runs that wait for nothing any more."""
+        """Take what a connection point has delivered; yield the runs that are done, and still to be settled."""
         for token in tokens:
             waiting = self.tokens.get(token)
             if waiting is None:
                 continue  # of before a recovery
-            pending = waiting[2]
+            _, publisher, pending = waiting
+            if pending.waits == 1 == len(publisher.pending) and publisher.follower is None:
+                # A device's only run is done: it is settled here, in half the time.
+                del self.tokens[token], publisher.pending[0]
+                acknowledgements, outcomes = self.acknowledgements[pending.client >> SESSION_BITS]
+                acknowledgements.append((pending.client, pending.last, pending.rejected))
+                outcomes.append(pending.outcome)
+                continue
             pending.waits -= 1
             pending.handed -= 1
             if not pending.handed:

@@ -22,6 +22,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stored:   the acknowledgement waits until what matches is in the matched output, and that on disk.
     published_us: when they were published, by the publisher's clock; 0 if it did not say.
     settled:  the publisher sends none at or below this sequence again: it knows that they are acknowledged.
+    can_wait: nobody waits for the acknowledgement, so it may come a tick late: a device's reading of QoS 0.
     """
 
     publisher: str
@@ -33,6 +34,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stored: bool = False
     published_us: int = 0
     settled: int = 0
+    can_wait: bool = False
 
     @property
     def last_sequence(self) -> int:
@@ -109,6 +111,7 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     publication: uint32 per notification, an index into the publications.
     matches:     uint32 per notification, how many of `numbers` are its own.
     numbers:     uint32 per hit, the client's number of a subscription that matches.
+    can_wait:    all runs can, so Delivered may be put off until the next tick.
     """
 
     runs: list[tuple[str, int, int, int]]
@@ -121,6 +124,7 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     publication: bytes
     matches: bytes
     numbers: bytes
+    can_wait: bool = False
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):
