@@ -103,6 +103,7 @@ class Connections:
             return
         connection.full_ms = self._shared.now_ms if full else None
         if full:
+            self._sweep.wake(number)
             self.pause(connection)
             return
         if connection.session is not None:
@@ -224,5 +225,10 @@ class Connections:
                     bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
             if bye is not None:
                 self.refuse(connection, bye)
-            elif pings and session is not None:
-                self._ping(connection, session)
+            elif session is not None:
+                if pings:
+                    self._ping(connection, session)
+                # MQTT has its own keep-alive, and only kept sessions with subscriptions can hold up publishers.
+                may_stall = session.durable is not None and session.subscriptions.held
+                if connection.is_translated and connection.ends_ms is connection.full_ms is None and not may_stall:
+                    self._sweep.rest(connection.number)

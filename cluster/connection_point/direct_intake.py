@@ -11,7 +11,7 @@ from __future__ import annotations
 from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection, Refusal
 from cluster.connection_point.shared import Shared
-from cluster.wire.frames import Publish
+from cluster.wire.frames import ACKNOWLEDGE_MATCHED, ACKNOWLEDGE_NONE, Publish
 
 
 class DirectIntake:
@@ -24,17 +24,22 @@ class DirectIntake:
         self._intake = intake
         self._connection = connection
 
-    def publish(self, frame: Publish, now_us: int) -> bool:
-        """Take a well-formed frame; return False if it was not taken, and has to go the general path."""
-        shared, connection = self._shared, self._connection
-        session = connection.session
-        if session is None or connection.paused or shared.recovering:
+    def publish(
+        self, sequence: int, data: bytes, is_awaited: bool, validity: tuple[int, str] | None, now_us: int
+    ) -> bool:
+        """Take a publication, as `DirectPath` describes it; return False if it has to go the general path."""
+        session = self._connection.session
+        if session is None or self._connection.paused or self._shared.recovering:
             return False
-        shared.time_us = now_us
-        try:
-            self._intake.take(session, frame, now_us)
-        except Refusal:
-            return False  # the general path refuses it too, and ends the connection
+        self._shared.time_us = now_us
+        if validity is not None or not self._intake.take_reading(session, sequence, data, is_awaited, now_us):
+            valid_ms, keys = (0, []) if validity is None else (validity[0], [validity[1]])
+            level = ACKNOWLEDGE_MATCHED if is_awaited else ACKNOWLEDGE_NONE
+            frame = Publish(sequence, level, len(data).to_bytes(4, "little"), data, valid_ms, 0, keys)
+            try:
+                self._intake.take(session, frame, now_us)
+            except Refusal:
+                return False  # the general path refuses it too, and ends the connection
         session.publications.asks_for_credit = True
         return True
 

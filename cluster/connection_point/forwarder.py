@@ -68,11 +68,8 @@ class Forwarder:
             run, lengths, payload = gathered[0]
             message = Publications([run], lengths, payload)
         else:
-            message = Publications(
-                [run for run, _, _ in gathered],
-                b"".join([lengths for _, lengths, _ in gathered]),
-                b"".join([payload for _, _, payload in gathered]),
-            )
+            runs, all_lengths, payloads = zip(*gathered, strict=True)
+            message = Publications(list(runs), b"".join(all_lengths), b"".join(payloads))
         self._shared.out.append(Send(access_point, message))
 
     def _send_changes(self, access_point: Peer) -> None:

@@ -92,9 +92,9 @@ class ConnectionPoint:
         parts = self.parts
         match event:
             case ClientBytes():
-                self._read([event])
+                self._mqtt.received([event])
             case ClientReads(reads):
-                self._read(reads)
+                self._mqtt.received(reads)
             case Received(peer, message):
                 self._peer_messages.take(peer, message)
             case Drained():
@@ -150,13 +150,6 @@ class ConnectionPoint:
                 out.append(Again())  # what is written with QoS 0 frees credit at once, without a word of the client
         return out
 
-    def _read(self, reads: list[ClientBytes]) -> None:
-        for read in reads:
-            if read.connection in self._mqtt.clients:
-                self._mqtt.received(read)
-            else:
-                self._turns.take(read)
-
     def _turn(self) -> list[Instruction]:
         """Return what is to be done so far."""
         self.parts.forwarder.send_changes()
@@ -191,6 +184,7 @@ class ConnectionPoint:
         self.parts.barrier.former = None
         self._shared.out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._shared.view is not None and self._shared.slot not in self._shared.view.connection_points:
+            self.parts.notification_intake.hurry()
             self._end_round()  # what was gathered is owed as well
             self._shared.out.append(Flush())
 
@@ -216,6 +210,7 @@ class ConnectionPoint:
         parts.client_departure.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
+        parts.notification_intake.hurry()
         parts.notification_writer.tick()
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
         parts.filter_judge.tick()

@@ -19,7 +19,7 @@ from cluster.connection_point.forwarded_clients import ForwardedClients
 from cluster.connection_point.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
 from cluster.connection_point.shared import Shared
-from cluster.connection_point.sweep import Sweep
+from cluster.connection_point.sweep import REST_MS, Sweep
 from cluster.connection_point.system_topics import SystemTopics
 from cluster.messages import (
     AboutClient,
@@ -132,12 +132,18 @@ class MqttClients:
             accepted.is_translated = True
             connection.link.direct = DirectIntake(self._shared, intake, accepted)
 
-    def received(self, event: ClientBytes) -> None:
-        """Take what came of a client."""
-        client = self.clients[event.connection]
-        self._system.bytes_received += len(event.data)
-        if client.connection.received(event.data, event.now_us):
-            self._touched[event.connection] = client
+    def received(self, reads: list[ClientBytes]) -> None:
+        """Take what came of clients; the frames of those that don't speak MQTT go to the machine as they are."""
+        now_ms, size = self._shared.now_ms, 0
+        for read in reads:
+            client = self.clients.get(read.connection)
+            if client is None:
+                self._take(read)
+                continue
+            size += len(read.data)
+            if client.connection.received(read.data, read.now_us, now_ms):
+                self._touched[read.connection] = client
+        self._system.bytes_received += size
 
     def full(self, number: int, full: bool) -> None:
         """Take note that a client does not read, or reads again."""
@@ -162,6 +168,8 @@ class MqttClients:
             client.connection.tick(now_ms)
             if client.connection.link.wants_figures:
                 self._tell_figures(client)
+            elif client.home is None and client.connection.has_no_deadline(now_ms + REST_MS):
+                self._sweep.rest(number)
             if client.home is not None and self.forwarded.is_lost(number, client.home, now_ms):
                 client.connection.told(Bye("unavailable", "the home of the session does not answer"))
             if client.connection.link.is_over:
@@ -269,6 +277,7 @@ class MqttClients:
 
     def _carry_one(self, number: int, client: MqttClient, result: list[Instruction]) -> None:
         connection = client.connection
+        self._sweep.wake(number)
         frames, data = connection.take()
         if data and not client.has_left:
             self._system.bytes_sent += len(data)

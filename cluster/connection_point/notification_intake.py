@@ -12,6 +12,7 @@ here or from the outbox, so that nothing arrives after Done.
 from __future__ import annotations
 
 from functools import partial
+from operator import itemgetter
 
 import numpy as np
 
@@ -30,12 +31,15 @@ from cluster.wire import columns
 FIRST_RUN = bytes(4)
 """The column `run` of a single notification."""
 
+_without_token = itemgetter(0, 1, 2)
+_token = itemgetter(3)
+
 
 class NotificationIntake:
     """Takes notifications, and returns the tokens of their runs.
 
     held:        (exit point, token) -> how many sessions hold it back.
-    _delivered:  exit point -> tokens to return at the end of the round.
+    _delivered:  exit point -> tokens to return. _is_due: at the end of this round; else they wait for the next tick.
     _recoveries: how many recoveries there were; a token from before one means nothing after it.
     """
 
@@ -45,6 +49,7 @@ class NotificationIntake:
         self._journal = journal
         self.held: dict[tuple[int, int], int] = {}
         self._delivered: dict[int, list[int]] = {}
+        self._is_due = False
         self._recoveries = 0
         self._groups = GroupDeliveries()
 
@@ -58,11 +63,12 @@ class NotificationIntake:
         lengths = columns.unpack(columns.UINT32, message.lengths)
         publication = columns.unpack(columns.UINT32, message.publication)
         matches = columns.unpack(columns.UINT32, message.matches)
-        payloads = columns.cut(message.payload, lengths)
-        names = [run[:3] for run in message.runs]
+        # With a single session all publications are its own, and stay in one piece.
+        payloads = columns.cut(message.payload, lengths) if len(message.sessions) > 4 else []
+        names = list(map(_without_token, message.runs))
         any_results = has_results(names)
         sessions = self._shared.sessions
-        doubles = self._shared.watermarks.take([message.runs[run] for run in run_of], sequence_of)
+        doubles = self._shared.watermarks.take(map(names.__getitem__, run_of), sequence_of)
         if doubles:
             self._shared.counters["duplicates"] += len(doubles)
         held: set[int] = set()
@@ -77,7 +83,11 @@ class NotificationIntake:
             session = sessions.get(number)
             if session is not None:
                 chosen = publication[begin:end]
-                if count == 1:
+                if count == len(lengths):
+                    used = list(range(len(names)))
+                    own_hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
+                    chunk = Chunk(names, message.run, message.sequence, message.lengths, *own_hits, message.payload)
+                elif count == 1:
                     # Most shares: as below, without lists of one.
                     place = chosen[0]
                     used = [run_of[place]]
@@ -142,9 +152,10 @@ class NotificationIntake:
                 if len(chunk):
                     self._queue(exit_point, session, chunk, message.runs, used, held)
             begin, first = end, last
-        tokens = [run[3] for place, run in enumerate(message.runs) if place not in held]
-        if tokens:
-            self._delivered.setdefault(exit_point, []).extend(tokens)
+        done = [run for place, run in enumerate(message.runs) if place not in held] if held else message.runs
+        if done:
+            self._delivered.setdefault(exit_point, []).extend(map(_token, done))
+            self._is_due = self._is_due or not message.can_wait
 
     def _queue(
         self,
@@ -228,6 +239,7 @@ class NotificationIntake:
             else:
                 del self.held[token]
                 self._delivered.setdefault(token[0], []).append(token[1])
+                self._is_due = True
 
     def _hold_until_stored(
         self, exit_point: int, runs: list[tuple[str, int, int, int]], used: list[int], held: set[int]
@@ -245,9 +257,17 @@ class NotificationIntake:
         for publisher, instance, _ in chunk.runs:
             self._journal.write(Took(publisher, instance, self._shared.watermarks.upto((publisher, instance))))
 
+    def hurry(self) -> None:
+        """Have the next `tell` also return the tokens that can wait."""
+        self._is_due = bool(self._delivered)
+
     def tell(self) -> None:
-        """Return tokens to the exit points, once a round."""
-        if self._delivered:
+        """Return tokens to the exit points, once a round.
+
+        Those that can wait are gathered over several batches, which saves two of the seven wake-ups of each.
+        """
+        if self._is_due:
+            self._is_due = False
             for exit_point, tokens in self._delivered.items():
                 self._shared.out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
             self._delivered = {}

@@ -13,8 +13,9 @@ are left out as doubles; if it ends with Bye, the client is told first.
 
 from __future__ import annotations
 
+import struct
 from bisect import insort
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 
 from cluster.connection_point.books import Books
@@ -34,6 +35,10 @@ from cluster.wire.results import KEY_PREFIX
 TOLD_EVERY = 64
 """A client that asks for credit is told unasked after so many publications, each client at another one: else devices
 that began together would all ask in the same second."""
+_ACCEPTED = (1, 0, 0), (0, 0, 0)
+"""The outcomes of a single publication that is neither rejected nor a double."""
+
+_length = struct.Struct("<I").pack
 
 
 class PublicationIntake:
@@ -152,9 +157,35 @@ class PublicationIntake:
                 publications.claimed_in = self._claimed_in = self._validity.replacing.last
         self._forwarder.publish(session.access_point, taken)
 
+    def take_reading(self, session: Session, sequence: int, data: bytes, is_awaited: bool, now_us: int) -> bool:
+        """Do what `take` does with a device's single publication, in half the time; return False if it needs `take`."""
+        own = session.publications
+        if own.unacknowledged or sequence != own.next_sequence or sequence > own.credit_upto:
+            return False
+        if not session.permission.unrestricted_publish:
+            return False
+        shared = self._shared
+        own.flight_bytes = size = len(data)
+        self.credit.pool_bytes += size
+        if own.budget is not None:
+            own.budget.publish(1, size, shared.now_ms)
+        own.next_sequence = sequence + 1
+        if is_awaited:
+            own.awaited = sequence
+        can_wait = not is_awaited and sequence < own.credit_upto
+        run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, own.settled, can_wait)
+        taken = run, _length(size), data
+        own.unacknowledged.append(taken)
+        own.sizes.append(size)
+        shared.recent.taken(session.client_id, sequence, sequence, now_us)
+        shared.counters["accepted"] += 1
+        session.traffic.published += 1
+        self._forwarder.publish(session.access_point, taken)
+        return True
+
     def acknowledge(self, message: Acknowledge) -> None:
         """Take an exit point's acknowledgements; those of valid publications wait until these are on disk."""
-        for (client, upto, found), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
+        for client, upto, found, outcome in self._acknowledge_readings(message):
             session = self._publisher(client)
             own = None if session is None else session.publications
             rejected = found if own is None or not found else own.refused.told(found)
@@ -173,6 +204,45 @@ class PublicationIntake:
             own.settled_in = max(own.settled_in, portion)
             self._settled_in = max(self._settled_in, portion)
             self._validity.when(own.settled_in, own.claimed_in, saved)
+
+    def _acknowledge_readings(
+        self, message: Acknowledge
+    ) -> Iterator[tuple[int, int, list[tuple[int, str]], tuple[int, int, int]]]:
+        """Do what `_acknowledge` does for devices whose only publication underway was accepted, in a third of the time.
+
+        Yields each other acknowledgement with its outcome.
+        """
+        sessions, best = self._shared.sessions, self.credit.best
+        count = matched = freed = 0
+        for (client, upto, rejected), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
+            session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
+            if (
+                session is None
+                or not (own := session.publications).asks_for_credit
+                or own.key != client
+                or own.acknowledged != upto - 1
+                or own.next_sequence != upto + 1
+                or own.kept_any
+                or own.standing != best
+                or rejected
+                or outcome not in _ACCEPTED
+            ):
+                yield client, upto, rejected, outcome
+                continue
+            count += 1
+            matched += outcome[0]
+            own.acknowledged = upto
+            own.unacknowledged.pop()
+            size = own.sizes.pop()
+            freed += size
+            own.untold_bytes += size
+            own.flight_bytes = 0
+            if own.awaited > own.told or not (upto + client) % TOLD_EVERY:
+                self._tell(session, [], [])
+        if count:
+            self._shared.counters["acknowledged"] += count
+            self.books.enter(count, (matched, 0, 0))
+            self.credit.pool_bytes -= freed
 
     def _publisher(self, client: int) -> Session | None:
         number = client & SESSION_MASK

@@ -40,7 +40,7 @@ class PublisherCredit:
 
     publishers: how many sessions have published. pool_bytes: unacknowledged payload of all sessions.
     _budgets:   by user. A client without a user has one of its own, from its first refused publication on.
-    _best:      the best standing.
+    best:       the best standing.
     _held:      by key, the sessions that were told that they may send nothing for now.
     """
 
@@ -51,14 +51,14 @@ class PublisherCredit:
         self._budgets: dict[str, PublishingBudget] = {}
         self._held: dict[int, Session] = {}
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
-        self._best = STANDINGS * shared.flow.publish_window
+        self.best = STANDINGS * shared.flow.publish_window
 
     # The window -----------------------------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> tuple[int, int]:
         """Return the window, in publications and bytes, that Welcome tells."""
         own = session.publications
-        own.standing = self._best if self._is_calm else STANDING_LEAST
+        own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
         own.budget = self._budget(session)
         if own.budget is not None:
@@ -84,7 +84,7 @@ class PublisherCredit:
         share = flow.publish_pool_bytes // max(self.publishers, 1)
         window_bytes = min(flow.publish_window_bytes, max(share, flow.publish_floor_bytes))
         window = min(flow.publish_window, own.standing)
-        if own.standing < self._best and not self._is_calm:
+        if own.standing < self.best and not self._is_calm:
             window = min(window, STANDING_LEAST)
         budget = own.budget
         if budget is not None:
@@ -142,10 +142,10 @@ class PublisherCredit:
     def acknowledged(self, session: Session, count: int, refused: int) -> None:
         """Take note of what became of publications: `count` are acknowledged, `refused` of them were refused."""
         own = session.publications
-        if not refused and own.standing == self._best:
+        if not refused and own.standing == self.best:
             return
         standing = own.standing + count - REFUSED_COSTS * refused
-        own.standing = max(STANDING_LEAST, min(standing, self._best))
+        own.standing = max(STANDING_LEAST, min(standing, self.best))
         if refused:
             now_ms = self._shared.now_ms
             self._refused.take(refused, now_ms)

@@ -42,6 +42,8 @@ class SessionTotals:
 def _totals(sessions: Iterable[Session]) -> dict[str, int]:
     queued = durable_queued = subscriptions = 0
     for session in sessions:
+        if not session.subscriptions.held and session.durable is None:
+            continue  # most devices
         subscriptions += len(session.subscriptions.held)
         if session.durable is None:
             queued += session.outbox.queued

@@ -14,9 +14,11 @@ subscription_text    the text of a subscription, which may hold a filter on the 
 connection   one client: its packets <-> the frames that a connection point knows; it uses
 link         what goes to either side, and what both have agreed on
 publishing   PUBLISH -> Publish, and acknowledgements back
+plain_reading        the usual PUBLISH of a device -> a publication, at less cost
 receipts     QoS 2 from the client, over the connections of a kept session
 subscribing  SUBSCRIBE -> Subscribe, and answers back
 delivering   Notify -> PUBLISH
+plain_delivery       the same for the usual notifications, at less cost
 rule_results the message for what a subscription's rule tells
 system_messages      the broker's own figures below $SYS
 exchanges    PUBLISH on its way to the client, its acknowledgements, and both over the connections of a kept session

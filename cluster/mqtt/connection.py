@@ -52,6 +52,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.publishing import Publishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
@@ -128,6 +129,7 @@ class MqttConnection:
     _welcomed, _listed: the Welcome of a kept session, and how many of its subscriptions are still to come.
     _identifiers: what a kept session has stored, until the client is let in.
     _waiting: packets that wait: for Welcome, or for credit.
+    _is_idle: the client is logged in, no packet waits, and none is incomplete.
     _heard_ms, _partial_ms: when something last came, and since when a packet is incomplete; on the clock of Tick.
     """
 
@@ -139,6 +141,7 @@ class MqttConnection:
         self._settings = settings
         self._has_users = has_users
         self._reader = PacketReader(settings.packet_bytes, topic_aliases=link_limits.TOPIC_ALIASES, topics=topics)
+        self._plain = PlainReader(settings, topics, payloads)
         self.link = Link()
         self._publishing = Publishing(self.link, settings, payloads)
         self._subscribing = Subscribing(self.link, settings)
@@ -148,14 +151,14 @@ class MqttConnection:
         self._assigned = ""
         self.hello: Hello | None = None
         self.keeps = False
-        self._is_in = False
+        self._is_in = self._is_idle = False
         self._welcomed: Welcome | None = None
         self._listed = 0
         self._identifiers = _NO_IDENTIFIERS
         self._waiting: deque[Packet | BrokenStream] = deque()
         self._resumed: list[tuple[int, str]] = []
         self._kept_s = 0
-        self._heard_ms: int | None = None
+        self._heard_ms = 0
         self._partial_ms: int | None = None
 
     @property
@@ -175,17 +178,23 @@ class MqttConnection:
 
     # From the client ----------------------------------------------------------------------------------------------
 
-    def received(self, data: bytes, now_us: int) -> bool:
-        """Take bytes that came from the client; return whether there may be something to `take`."""
-        self.link.now_us = now_us
-        self._heard_ms = None
-        if self.link.is_over:
+    def received(self, data: bytes, now_us: int, now_ms: int = 0) -> bool:
+        """Take bytes that came from the client; return whether there may be something to `take`.
+
+        now_ms: on the clock of Tick; 0 before the first one.
+        """
+        link = self.link
+        link.now_us = now_us
+        self._heard_ms = now_ms
+        if link.is_over:
             return True
+        plain = self._is_idle and self._plain.read(data, link.version)
+        if plain and self._publishing.publish_packed(plain[0], plain[1]):
+            return False
         packets = self._reader.feed(data)
-        if len(packets) == 1 and self._is_in and not self._waiting:
+        if len(packets) == 1 and self._is_idle and not plain and not self._reader.pending:
             packet = packets[0]
             if type(packet) is PublishPacket and self._publishing.publish_directly(packet):
-                self._partial_ms = None
                 return False
         for packet in packets:
             if isinstance(packet, PingreqPacket) and self._is_in:
@@ -219,6 +228,7 @@ class MqttConnection:
                 waiting.popleft()
         except ViolationError as violation:
             self._break(BrokenStream(violation.reason, violation.text))
+        self._is_idle = self._is_in and not waiting and not self._reader.pending
         self._publishing.flush()
         self._exchanges.tell()
 
@@ -432,9 +442,9 @@ class MqttConnection:
     # Time, and the end --------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
-        """End a connection that was silent for longer than it said, or does not end a packet; called at least once a
-        second."""
-        if self._heard_ms is None or self.is_behind:
+        """End a connection that was silent for longer than it said, or does not end a packet; called once a
+        second, unless `has_no_deadline` says that there is no need."""
+        if not self._heard_ms or self.is_behind:
             self._heard_ms = now_ms
         if self._reader.pending and self._partial_ms is None:
             self._partial_ms = now_ms
@@ -444,6 +454,12 @@ class MqttConnection:
         elif self._partial_ms is not None and now_ms - self._partial_ms > self._settings.partial_packet_ms:
             text = f"a packet was not complete within {self._settings.partial_packet_ms} ms"
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
+
+    def has_no_deadline(self, until_ms: int) -> bool:
+        """Tell whether `tick` has nothing to do up to this time, as long as nothing but plain publications come."""
+        if not self._is_idle or self._connect is None:
+            return False
+        return not self._connect.keep_alive or until_ms - self._heard_ms < 1500 * self._connect.keep_alive
 
     def farewell(self, next_sequence: int | None = None) -> list[ClientFrame]:
         """Return what is published as the client is gone: its will, unless it has said DISCONNECT. next_sequence: as in

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -18,11 +19,12 @@ from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import Link
 from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
+from cluster.mqtt.plain_delivery import plain_packets
 from cluster.mqtt.rule_results import result_content, result_topic
 from cluster.mqtt.subscribing import Held, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
-from cluster.wire.content import Content, plain_content, take_content
+from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
 from cluster.wire.results import SHARED_ATTRIBUTE, take_facts
 
@@ -45,26 +47,41 @@ class Delivering:
 
     def notify(self, frame: Notify) -> None:
         """Deliver what the subscriptions match."""
+        matches = struct.unpack(f"<{len(frame.matches) // 4}I", frame.matches)
+        numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
+        positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * len(matches)
+        plain = self._plain_packets(frame, matches, numbers)
+        if all(plain):
+            self._exchanges.send_plain(positions, b"".join(plain))
+            return
         at = first = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
-        matches = struct.unpack(f"<{len(frame.matches) // 4}I", frame.matches)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
-        numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
-        positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * len(lengths)
         marks = frame.redelivered or bytes(len(lengths))
         told: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
         for place, (length, count, run, position, mark, facts) in enumerate(
             zip(lengths, matches, runs, positions, marks, told, strict=True)
         ):
-            attributes = _attributes_of(frame.payload[at : at + length])
-            if SHARED_ATTRIBUTE in attributes:
-                facts = facts or _shared_facts(frame, place, run, attributes)
-            if count != 1 or mark or facts is not None or not self._send_plain(position, attributes, numbers[first]):
+            if plain[place]:
+                self._exchanges.send_plain((position,), plain[place])
+            else:
+                attributes = _attributes_of(frame.payload[at : at + length])
+                if SHARED_ATTRIBUTE in attributes:
+                    facts = facts or _shared_facts(frame, place, run, attributes)
                 publisher, _, time_us = frame.runs[run]
                 own = numbers[first : first + count]
                 self._exchanges.send(position, self._packets(publisher, time_us, attributes, own, mark, facts))
             at += length
             first += count
+
+    def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: Sequence[int]) -> list[bytes]:
+        """Return the packets of the frame's plain notifications, and no bytes for each other one."""
+        if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
+            return [b""] * len(matches)
+        if len(numbers) != len(matches):
+            ends = zip(matches, accumulate(matches), strict=True)
+            numbers = [numbers[end - 1] if count == 1 else -1 for count, end in ends]
+        return plain_packets(frame.payload, numbers, self._subscribing, self._link)
 
     def notify_valid(self, frame: NotifyValid) -> None:
         """Deliver what is retained."""
@@ -80,26 +97,6 @@ class Delivering:
             at += length
         if frame.last:
             self._subscribing.given(frame.number)
-
-    def _send_plain(self, position: int, attributes: dict[str, Any], number: int) -> bool:
-        """Send the usual notification, a device's text for one subscription, with QoS 0; return False for any other.
-
-        The packet is the one that `_packets` would make, in less than half the time.
-        """
-        held = self._subscribing.by_number.get(number)
-        content, topic = plain_content(attributes), attributes.get("topic")
-        if held is None or content is None or not is_topic(topic) or topic[0] == "$":
-            return False
-        (payload, qos, retain), asked, options = content, held.asked, held.options
-        if (qos and options.qos) or options.no_local or self._subscribing.by_text.get(asked.text) is not held:
-            return False
-        if not topic_matches(asked.topic_filter, topic):
-            return False
-        properties = Properties(subscription_identifier=(held.identifier,)) if held.identifier else NO_PROPERTIES
-        retain = retain and options.retain_as_published
-        return self._exchanges.send_plain(
-            position, PublishPacket(asked.echo + topic, payload, 0, retain, False, 0, properties)
-        )
 
     def _packets(
         self,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from zlib import crc32
 
 import msgspec
@@ -108,13 +108,15 @@ class Exchanges:
         self._end_earlier(earlier, notification)
         self._send_waiting()
 
-    def send_plain(self, position: int, packet: PublishPacket) -> bool:
-        """Send a notification's only packet, of QoS 0; return False if it needs `send`, to end an earlier exchange."""
-        if position in self._earlier:
-            return False
-        self.write(packet)
-        self._done.append(position)
-        return True
+    @property
+    def takes_plain(self) -> bool:
+        """Whether `send_plain` will do: topics get no aliases, and no exchange of an earlier connection is left."""
+        return not self.aliases_max and not self._earlier
+
+    def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
+        """Send notifications that have one packet each, of QoS 0."""
+        self._write_in_order(packets)
+        self._done += positions
 
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
         """End exchanges whose PUBLISH is not sent again. The client may hold an identifier of QoS 2 until PUBREL."""
@@ -234,7 +236,7 @@ class Exchanges:
                 self._link.to_broker.append(KeepIdentifiers(request, dict(changes[first : first + CHANGES_PER_FRAME])))
 
     def _settle(self) -> None:
-        done, self._done = [position for position in self._done if position], []
+        done, self._done = list(filter(None, self._done)), []
         if self.is_kept and done:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:

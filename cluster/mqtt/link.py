@@ -9,7 +9,7 @@ import msgspec
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, Properties
 from cluster.mqtt.reasons import Reason
-from cluster.wire.frames import ClientFrame, Publish
+from cluster.wire.frames import ClientFrame
 
 RECEIVE_MAXIMUM = 20
 """Publications of QoS 1 and 2 that a client may have underway."""
@@ -52,8 +52,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 class DirectPath(Protocol):
     """Takes the most frequent frames at less cost than `Link.to_broker`; see `connection_point/direct_intake.py`."""
 
-    def publish(self, frame: Publish, now_us: int) -> bool:
-        """Take a frame; return False if that is not possible at the moment."""
+    def publish(
+        self, sequence: int, data: bytes, is_awaited: bool, validity: tuple[int, str] | None, now_us: int
+    ) -> bool:
+        """Take a packed publication; return False if that is not possible at the moment.
+
+        is_awaited: the client waits for the acknowledgement.
+        validity: milliseconds and replacing key, if it is retained.
+        """
         ...
 
     def consumed(self, count: int) -> bool:

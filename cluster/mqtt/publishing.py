@@ -27,6 +27,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import DIRECT_BYTES
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.wire.content import Content, content_attributes, payload_attributes
@@ -46,9 +47,6 @@ from cluster.wire.mqtt_state import DetachedPublication
 
 _encode = msgspec.msgpack.Encoder().encode
 _length = struct.Struct("<I").pack
-
-DIRECT_BYTES = 2048
-"""The longest payload that takes the direct path, on which a client does not wait for its turn."""
 
 _ACCEPTED = Reason.SUCCESS, ""
 _BROKERS_OWN = ("$SYS/", "$share/")
@@ -181,25 +179,25 @@ class Publishing:
 
     def publish_directly(self, packet: PublishPacket) -> bool:
         """Publish an ordinary reading by the direct path; return False if nothing was done, and it needs `publish`."""
-        link, qos, sequence = self._link, packet.qos, self._next
-        if link.direct is None or link.to_broker or qos == 2 or self._numbered >= RECEIVE_MAXIMUM:
-            return False
-        if not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$" or self._repeating is not None:
+        if packet.qos == 2 or not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$":
             return False
         try:
             data = self._pack(packet)
         except ViolationError:
             return False
-        size = len(data)
-        valid_ms, key = _validity(packet) if packet.retain else (0, "")
-        acknowledge = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE
-        frame = Publish(sequence, acknowledge, _length(size), data, valid_ms, 0, [key] if key else [])
-        if not self._has_credit(size) or not link.direct.publish(frame, link.now_us):
+        return self.publish_packed(data, packet.packet_id, _validity(packet) if packet.retain else None)
+
+    def publish_packed(self, data: bytes, packet_id: int, validity: tuple[int, str] | None = None) -> bool:
+        """Like `publish_directly`, for a packed publication. packet_id: 0 with QoS 0. validity: of a retained one."""
+        link, sequence, size = self._link, self._next, len(data)
+        if link.direct is None or link.to_broker or self._numbered >= RECEIVE_MAXIMUM or self._repeating is not None:
+            return False
+        if not self._has_credit(size) or not link.direct.publish(sequence, data, packet_id > 0, validity, link.now_us):
             return False
         self._next = sequence + 1
         self._underway_bytes += size
-        if qos:
-            self._unanswered.append(_Unanswered(sequence, size, packet.packet_id, qos))
+        if packet_id:
+            self._unanswered.append(_Unanswered(sequence, size, packet_id, 1))
             self._numbered += 1
         else:
             self._unlisted_upto = sequence

@@ -23,8 +23,8 @@ CONTENT = "\0content"
 
 _PACKED = CONTENT.encode()
 _PLAIN, _RETAINED, _BINARY, _PROPERTIES = 0x40, 1, 2, 4
-_CONTINUED = f"{CONTENT}1"
-_PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
+CONTINUED = f"{CONTENT}1"
+PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
 """The first two characters of the usual content, text without properties -> (qos, retain)."""
 
 _Text = Annotated[str, Meta(pattern="^[^\\0]*$")]
@@ -86,14 +86,6 @@ def payload_attributes(
     step = string_bytes if text.isascii() else max(string_bytes // 4, 1)
     pieces = [text[at : at + step] for at in range(0, len(text), step)]
     return {f"{CONTENT}{number or ''}": piece for number, piece in enumerate(pieces)}
-
-
-def plain_content(attributes: dict[str, Any]) -> tuple[bytes, int, bool] | None:
-    """Return payload, QoS and retain flag of the usual content, a short text without properties; else None."""
-    text = attributes.get(CONTENT)
-    if type(text) is not str or _CONTINUED in attributes or (head := _PLAIN_HEADS.get(text[:2])) is None:
-        return None
-    return text[2:].encode(), head[0], head[1]
 
 
 def take_content(attributes: dict[str, Any]) -> Content | None:

@@ -143,20 +143,25 @@ class Watermarks:
         one run. About 60 ns a publication.
         """
         doubles: set[int] = set()
+        marks = self._upto
         current: tuple[Any, ...] = ()
         key: Key = ("", 0)
         upto = 0
         for place, (run, sequence) in enumerate(zip(of_run, sequences, strict=True)):
             if run is not current:
                 if current:
-                    self.raise_to(key, upto)
+                    marks[key] = upto
                 current = run
                 key = run[:2]
-                upto = self._upto.get(key, 0)
+                upto = marks.get(key, 0)
+                if upto:
+                    marks.move_to_end(key)
             if sequence <= upto:
                 doubles.add(place)
             else:
                 upto = sequence
         if current:
-            self.raise_to(key, upto)
+            marks[key] = upto
+        while len(marks) > self._limit:
+            marks.popitem(last=False)
         return doubles

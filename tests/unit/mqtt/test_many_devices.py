@@ -22,8 +22,8 @@ from cluster.messages import (
     Peer,
     Tick,
 )
-from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.encoding import encode
+from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.packets import (
     ConnectPacket,
     Properties,
@@ -117,7 +117,7 @@ def test_the_direct_paths_change_nothing_that_clients_get(seed, monkeypatch):
     direct = all_received(seed)
     monkeypatch.setattr(DirectIntake, "publish", lambda *_: False)
     monkeypatch.setattr(DirectIntake, "consumed", lambda *_: False)
-    monkeypatch.setattr(Delivering, "_send_plain", lambda *_: False)
+    monkeypatch.setattr(Exchanges, "takes_plain", False)
     assert len(direct[0][0]) > 50
     assert direct == all_received(seed)
 

@@ -1,0 +1,110 @@
+"""The usual notifications -> the bytes of their PUBLISH packets, a whole frame at once.
+
+A *plain* notification is a device's text without properties, for one subscription, with QoS 0. Its packet is the one
+that `delivering.py` and `exchanges.py` would make, in a fraction of the time; all others are left to those.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Sequence
+from typing import Final, TypedDict
+
+import msgspec
+
+from cluster.errors import CodecError
+from cluster.mqtt.link import Link
+from cluster.mqtt.packets import PacketType, Properties
+from cluster.mqtt.properties import write_properties
+from cluster.mqtt.subscribing import Subscribing
+from cluster.mqtt.topics import is_topic, topic_matches
+from cluster.wire.codec import decode
+from cluster.wire.content import CONTENT, CONTINUED, PLAIN_HEADS
+from cluster.wire.results import SHARED_ATTRIBUTE
+
+PLAIN_BYTES: Final = (1 << 14) - 1
+"""The longest plain packet; its length takes two bytes."""
+
+_NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
+_Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
+_parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
+"""Reads these four attributes and skips the others. A plain publication has the first two alone."""
+
+_FIRST_BYTES = {
+    (wants_qos, keeps_retain): {
+        head: 0x30 | (retain and keeps_retain) for head, (qos, retain) in PLAIN_HEADS.items() if not (qos and wants_qos)
+    }
+    for wants_qos in (False, True)
+    for keeps_retain in (False, True)
+}
+"""By a subscription's options: how a content begins -> the first byte of its packet."""
+
+_is_usual_topic = re.compile(r"[%-*,-~][ !%-*,-~]*").fullmatch
+"""Printable ASCII without wildcards and $."""
+_array_head = struct.Struct(">BI").pack
+_ARRAY = 0xDD
+_short_head = struct.Struct(">BBH").pack
+_long_head = struct.Struct(">BBBH").pack
+
+
+class _PacketForm(msgspec.Struct, gc=False):
+    """What all plain packets of a subscription have in common.
+
+    first_bytes: as in _FIRST_BYTES; empty if it gets no plain packets.
+    prefix:      the topic filter matches every usual topic that begins like this.
+    properties:  as they are written.
+    """
+
+    first_bytes: dict[str, int]
+    topic_filter: str = ""
+    prefix: str = ""
+    echo: str = ""
+    properties: bytes = b""
+
+
+def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribing, link: Link) -> list[bytes]:
+    """Return the packet of each notification; no bytes for one that is not plain.
+
+    payload: the publications, one behind the other. numbers: for each, its only subscription; -1 if it has several.
+    """
+    try:
+        publications = decode(_parts, _array_head(_ARRAY, len(numbers)) + payload)
+    except CodecError:
+        return [b""] * len(numbers)
+    forms = {number: _form(number, subscribing, link.version) for number in set(numbers)}
+    longest = min(link.limit or PLAIN_BYTES, PLAIN_BYTES) - 3
+    packets = []
+    for parts, form in zip(publications, map(forms.__getitem__, numbers), strict=True):
+        packet, text, topic = b"", parts.get(CONTENT), parts.get("topic")
+        if (
+            len(parts) == 2
+            and type(text) is str
+            and type(topic) is str
+            and (first := form.first_bytes.get(text[:2]))
+            and (_is_usual_topic(topic) or (is_topic(topic) and topic[0] != "$"))
+            and (topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
+        ):
+            name = (form.echo + topic).encode()
+            body = name + form.properties + text[2:].encode()
+            size = len(body) + 2
+            if size <= longest:
+                if size < 128:
+                    packet = _short_head(first, size, len(name)) + body
+                else:
+                    packet = _long_head(first, size & 127 | 128, size >> 7, len(name)) + body
+        packets.append(packet)
+    return packets
+
+
+def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
+    held = subscribing.by_number.get(number)
+    if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
+        return _PacketForm({})
+    properties = b"\0" if version == 5 else b""
+    if properties and held.identifier:
+        properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
+    topics = held.asked.topic_filter
+    prefix = topics[:-1] if topics[-1] == "#" else "#"  # no topic begins with a wildcard
+    first_bytes = _FIRST_BYTES[held.options.qos > 0, held.options.retain_as_published]
+    return _PacketForm(first_bytes, topics, prefix, held.asked.echo, properties)
