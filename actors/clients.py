@@ -153,7 +153,8 @@ class Clients:
 
     def received(self, client: ClientSocket, data: bytes) -> None:
         """Take bytes that came from a client."""
-        self.gathering.take(ClientBytes(client.number, data, time.time_ns() // 1000))
+        # A NamedTuple's own constructor takes twice as long.
+        self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000)))
 
     def full(self, client: ClientSocket, full: bool) -> None:
         """Take note that too much waits to be written to a client, or no longer does."""

@@ -22,8 +22,8 @@ SILENT_US = 40_000
 MANY_READS = 30
 COUNTED_US = 100_000
 """Sporadic reads are gathered while MANY_READS of them come within COUNTED_US: from 300 a second on."""
-BATCH_READS = 64
-"""So many reads are handed on without waiting for more: a larger batch saves little, and takes longer in each layer."""
+READS_PER_MS = 8
+"""A batch is full with so many reads for each millisecond of the wait: a larger one takes too long in the layers."""
 TURN_READS = 256
 """So many are handed on in one turn of the loop. If ten thousand devices send at the same moment, other clients are
 served in between, and a subscriber gets the first readings before the last ones could overflow its queue."""
@@ -60,7 +60,7 @@ class Gathering:
         self._waiting[connection] = read
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self._hand_on)
-        elif len(self._waiting) >= BATCH_READS and not self._is_due:
+        elif len(self._waiting) >= min(READS_PER_MS * self.wait_ms, TURN_READS) and not self._is_due:
             self._timer.cancel()
             self._hand_on_soon()
 
@@ -78,7 +78,7 @@ class Gathering:
     def _hand_on(self) -> None:
         """Hand on the reads that have waited longest; the others follow in the next turns."""
         self._timer, self._is_due = None, False
-        reads = [self._waiting.pop(connection) for connection in list(islice(self._waiting, TURN_READS))]
+        reads = list(map(self._waiting.pop, list(islice(self._waiting, TURN_READS))))
         if reads:
             self._dispatch(ClientReads(reads))
         if self._waiting:
