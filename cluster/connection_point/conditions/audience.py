@@ -17,18 +17,14 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.conditions.runner import OF_RESULTS
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.records import Session
-from cluster.errors import FilterError
 from cluster.language import decode_normal
-from cluster.language.context import NEVER_TRUE
-from cluster.language.evaluate import evaluate
-from cluster.language.filter import read_filter
 from cluster.language.holds import normal_matches
-from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm, conjunctions_naming
-from cluster.language.tree import And, Or, Tree
+from cluster.language.tree import Tree
 from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
@@ -86,7 +82,7 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
         return False
     if session.permission.names_conditions and not is_shared:
         # The normal form includes the permission, so it names the attribute even if the client's filter does not.
-        return _asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
+        return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
     asking, is_whole = _asking(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
     return (is_whole or normal_matches(asking, _attributes(payload))) and session.permission.admits(payload)
 
@@ -96,24 +92,7 @@ def _own_filter(session: Session, number: int) -> Tree:
     filters = session.context_filters
     if filters is not None and number in filters.by_number:
         return filters.exact(number)
-    return _tree(session.spelling(number))
-
-
-@lru_cache(maxsize=1024)
-def _tree(spelling: str) -> Tree:
-    try:
-        return read_filter(spelling, WIDEST_LIMITS).tree
-    except FilterError:
-        return NEVER_TRUE  # the subscription was updated to a shared rule while the result was underway
-
-
-def _asks_for(filter: Tree, result: dict[str, Any]) -> bool:
-    """Tell whether a result matches by an alternative of the filter that needs the attribute `condition`."""
-    if not evaluate(filter, result):
-        return False
-    if isinstance(filter, And | Or):
-        return any(_asks_for(operand, result) for operand in filter.operands)
-    return not evaluate(filter, {name: value for name, value in result.items() if name != NAME_ATTRIBUTE})
+    return accepted_tree(session.spelling(number))
 
 
 @lru_cache(maxsize=1024)
