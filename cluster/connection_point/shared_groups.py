@@ -16,6 +16,7 @@ from cluster.connection_point.records import Session
 from cluster.messages import GroupMember
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.frames import SHARED_POLICY
+from cluster.wire.results import NAME_ATTRIBUTE
 
 REMEMBERED = 50_000
 """Notifications of shared subscriptions that are recognised if they come again; about 250 bytes each."""
@@ -37,7 +38,8 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     if held is None or not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True
-    return GroupMember(_digest(held.policy), _digest(session.client_id), session.connection is not None)
+    result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
+    return GroupMember(_digest(held.policy), _digest(session.client_id), session.connection is not None, result_filter)
 
 
 def _digest(text: str) -> int:

@@ -6,6 +6,8 @@ their hits.
 
 Members that are connected come first. Among them rendezvous hashing decides, so a publication that is sent again in a
 recovery goes to the same member as long as that one is there. Taking turns would need a counter that survives crashes.
+
+A condition's result goes to a member whose filter asks for it, as the connection point gives it to no other.
 """
 
 from __future__ import annotations
@@ -13,12 +15,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 from hashlib import blake2b
+from typing import Any
 
+import msgspec
+
+from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.exit_point.matched import Found
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Run
 from cluster.wire.columns import UINT32, pack, unpack
+from cluster.wire.results import PUBLISHER_PREFIX
 
 _MASK = (1 << 64) - 1
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
 def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
@@ -27,14 +35,26 @@ def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMe
     first = 0
     for run in runs:
         seed = int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+        is_result = run.publisher.startswith(PUBLISHER_PREFIX)
         for offset in range(run.count):
             if first + offset in found:
-                _choose(found[first + offset][1], sharing, members, _mixed(seed + run.first_sequence + offset))
+                payload, clients = found[first + offset]
+                result = _attributes(payload) if is_result and clients else None
+                _choose(clients, sharing, members, _mixed(seed + run.first_sequence + offset), result)
         first += run.count
 
 
-def _choose(clients: dict[int, bytes], sharing: set[int], members: Mapping[int, GroupMember], draw: int) -> None:
-    """Choose for one publication. clients: their subscriptions that match. sharing: clients that are in some group."""
+def _choose(
+    clients: dict[int, bytes],
+    sharing: set[int],
+    members: Mapping[int, GroupMember],
+    draw: int,
+    result: dict[str, Any] | None,
+) -> None:
+    """Choose for one publication. clients: their subscriptions that match. sharing: clients that are in some group.
+
+    result: the publication's attributes if a condition has published it.
+    """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
     kept: defaultdict[int, list[int]] = defaultdict(list)
     for client in sorted(sharing.intersection(clients)):
@@ -45,12 +65,19 @@ def _choose(clients: dict[int, bytes], sharing: set[int], members: Mapping[int, 
             else:
                 groups[member.group].append((client, number, member))
     for matching in groups.values():
-        *_, chosen = max((member.is_connected, _mixed(draw ^ member.name), member.name) for _, _, member in matching)
+        *_, chosen = max(
+            (result is None or _takes(member, result), member.is_connected, _mixed(draw ^ member.name), member.name)
+            for _, _, member in matching
+        )
         # A durable session that moves is at two connection points under one name, and both must get the publication.
         for client, number, member in matching:
             if member.name == chosen:
                 kept[client].append(number)
     clients.update((client, pack(UINT32, numbers)) for client, numbers in kept.items())
+
+
+def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
+    return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)
 
 
 def _mixed(number: int) -> int:

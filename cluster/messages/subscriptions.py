@@ -14,11 +14,13 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A client's place in a shared subscription, whose publications go to one member each.
 
     group, name: 64-bit digests of the group's name and of the client id.
+    result_filter: the client's own filter if it may ask for results of conditions, else "".
     """
 
     group: int
     name: int
     is_connected: bool
+    result_filter: str = ""
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

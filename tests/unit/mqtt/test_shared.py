@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+
+import pytest
+
 from cluster.mqtt.packets import DisconnectPacket, Properties, PubackPacket, PublishPacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.users.secrets import stored_secret
+from tests.unit.conditions.helpers import HIGH
 from tests.unit.mqtt.device import Device
 from tests.unit.mqtt.test_connection import in_cluster
 from tests.unit.mqtt.test_kept_sessions import HOUR
@@ -97,5 +102,19 @@ def test_nothing_retained_and_no_rule():
         assert await shares(one, [await member(other, "late", "$share/g/air/#")], 1) == [[0]]
         refused = await device.subscribe("$share/g/air/1?* then every 1m", "$share/g/$SYS/#")
         assert refused == (Reason.TOPIC_FILTER_INVALID,) * 2
+
+    in_cluster(body)
+
+
+@pytest.mark.parametrize("where", ["", "condition == 'other' or x > 0"])
+def test_the_result_of_a_condition_goes_to_a_member_that_asks_for_it(where):
+    async def body(cluster, one, other):
+        await cluster.admin.define("high", HIGH)
+        await member(one, "readings", "$share/g/#", where=where)
+        alarms = await member(other, "alarms", "$share/g/#", where="condition == 'high'", properties=HOUR)
+        sensor = await Device().connect(one, "sensor")
+        sensor.send(*(PublishPacket("air/1", b'{"station": %d, "x": 9}' % number) for number in range(30)))
+        for number in range(30):
+            assert json.loads((await alarms.message())[1])["key"] == number
 
     in_cluster(body)
