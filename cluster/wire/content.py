@@ -106,7 +106,7 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
             content = _decode_properties(written)
         payload = b64decode(text) if marks & _BINARY else text.encode()
         return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(marks & _RETAINED))
-    except (ValueError, IndexError, TypeError):
+    except (ValueError, IndexError, TypeError, RecursionError):
         return None
 
 

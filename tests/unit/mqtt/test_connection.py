@@ -337,6 +337,7 @@ def test_mqtt_and_sdk_get_equal_sets_while_matchers_scale() -> None:
         '{"expires_s": -1}',
         '{"content_type": "\\u0000"}',
         '{"user_property": [["a"]]}',
+        pytest.param('{"x":' + "[" * 30_000, id="nested"),
         "x",
     ],
 )
