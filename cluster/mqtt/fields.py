@@ -9,16 +9,12 @@ from __future__ import annotations
 import re
 
 from cluster.mqtt.reasons import Reason, ViolationError, malformed
+from cluster.wire.content import NOT_IN_TEXT
 
 VARIABLE_MAX = 268_435_455
 LENGTH_MAX = 65_535
 
-_FORBIDDEN = re.compile(
-    "[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff"
-    + "".join(chr(plane << 16 | last) for plane in range(1, 17) for last in (0xFFFE, 0xFFFF))
-    + "]"
-)
-"""The null character, which must close the connection [1.5.4-2], and what should: control and no characters."""
+_FORBIDDEN = re.compile(f"[{NOT_IN_TEXT}]")
 
 
 def read_byte(data: bytes, at: int, stop: int) -> tuple[int, int]:

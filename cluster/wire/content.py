@@ -27,8 +27,12 @@ CONTINUED = f"{CONTENT}1"
 PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
 """The first two characters of the usual content, text without properties -> (qos, retain)."""
 
-_Text = Annotated[str, Meta(pattern="^[^\\0]*$")]
-"""As MQTT has it: a receiver ends the connection on which a text with a null character comes."""
+NOT_IN_TEXT = "\x00-\x1f\x7f-\x9f\ufdd0-\ufdef" + "".join(
+    chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF)
+)
+"""Control characters and non-characters, for a regular expression. An MQTT receiver may disconnect on them [1.5.4]."""
+
+_Text = Annotated[str, Meta(pattern=rf"^[^{NOT_IN_TEXT}]*\Z")]
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -295,7 +295,7 @@ def test_requests_that_come_with_the_login() -> None:
 @pytest.mark.parametrize("string_bytes", [1, 7, 65_536])
 def test_content_comes_back_whole(string_bytes: int) -> None:
     for payload in (b"", b"text", "é\n😀".encode(), bytes(range(256))):
-        for properties in ({}, {"content_type": "é\n", "user_property": (("a", "\n"),), "correlation_data": b"\xff"}):
+        for properties in ({}, {"content_type": "é\\", "user_property": (("a", "\\"),), "correlation_data": b"\xff"}):
             content = Content(payload=payload, qos=2, retain=True, **properties)
             attributes = content_attributes(content, string_bytes)
             assert all(len(value) <= string_bytes for value in attributes.values())
@@ -336,6 +336,8 @@ def test_mqtt_and_sdk_get_equal_sets_while_matchers_scale() -> None:
         '{"expires_s": 4294967296}',
         '{"expires_s": -1}',
         '{"content_type": "\\u0000"}',
+        '{"content_type": "a\\n"}',
+        '{"user_property": [["a", "\\uffff"]]}',
         '{"user_property": [["a"]]}',
         pytest.param('{"x":' + "[" * 30_000, id="nested"),
         "x",
