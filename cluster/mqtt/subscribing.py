@@ -133,10 +133,18 @@ class Subscribing:
 
     def subscribe(self, packet: SubscribePacket) -> None:
         """Open subscriptions. Raises ViolationError for a topic filter that breaks MQTT's rules."""
+        where = tuple(one for one in packet.properties.user_property if one[0] == WHERE_PROPERTY)
+        count, limit = len(packet.requests), self._settings.packet_bytes
+        if count * sum(len(name) + len(value.encode()) for name, value in where) > limit:
+            # Each topic filter gets a copy of them, so one packet could take gigabytes.
+            explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
+            self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
+            return
+        properties = Properties(user_property=where)
         read: list[TopicSubscription | FilterError] = []
         for one in packet.requests:
             try:
-                read.append(read_subscription(one.topic_filter, packet.properties, where=self._settings.where))
+                read.append(read_subscription(one.topic_filter, properties, where=self._settings.where))
             except FilterError as error:
                 read.append(error)
         answer = _Answer(packet.packet_id, [])
@@ -147,7 +155,6 @@ class Subscribing:
                 answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
                 answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
             else:
-                where = tuple(one for one in packet.properties.user_property if one[0] == WHERE_PROPERTY)
                 self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
         self._write(answer)
 

@@ -12,8 +12,10 @@ from cluster.mqtt.packets import (
     ConnectPacket,
     DisconnectPacket,
     Packet,
+    Properties,
     PubackPacket,
     PublishPacket,
+    SubackPacket,
     SubscribePacket,
     TopicRequest,
     Will,
@@ -82,6 +84,20 @@ def test_who_subscribes_faster_than_it_is_answered_has_to_wait() -> None:
         asked += [frame for frame in connection.take()[0] if isinstance(frame, frames.Subscribe)]
     assert len(connection._subscribing.by_text) == 1000
     assert not connection.is_behind
+
+
+def test_a_long_filter_is_not_copied_for_many_topics() -> None:
+    connection = connected(ConnectPacket(version=5, client_id="a"))
+    connection.told(welcome())
+    connection.take()
+    topics = tuple(TopicRequest(f"air/{number}") for number in range(200))
+    where = Properties(user_property=(("$where", f"x == '{'a' * 8000}'"),))
+    connection.received(encode(SubscribePacket(1, topics, where), 5), 1)
+    asked, written = connection.take()
+    assert not asked
+    (answer,) = PacketReader(1 << 20, version=5).feed(written)
+    assert isinstance(answer, SubackPacket)
+    assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 200
 
 
 def test_a_will_has_no_topic_of_the_broker() -> None:
