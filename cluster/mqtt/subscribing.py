@@ -215,8 +215,13 @@ class Subscribing:
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
         """Close subscriptions. Raises ViolationError for a text that can be none."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
+        named: dict[str, list[Held]] = {text: [] for text in packet.topic_filters}
+        for held in self.by_text.values():
+            for text in held.asked.ended_by:
+                if text in named:
+                    named[text].append(held)
         for text in packet.topic_filters:
-            ended = [held for held in self.by_text.values() if held.asked.is_ended_by(text)]
+            ended = [held for held in named.pop(text, ()) if held.asked.text in self.by_text]
             answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
             if not ended:
                 with suppress(FilterError):

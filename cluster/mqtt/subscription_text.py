@@ -57,9 +57,10 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     echo: str = ""
     rule: str = ""
 
-    def is_ended_by(self, text: str) -> bool:
-        """Tell whether an UNSUBSCRIBE with this text ends it. EMQX's clients leave out the filter behind a `?`."""
-        return text == self.text or (not self.echo and text == self.text.partition("?")[0])
+    @property
+    def ended_by(self) -> tuple[str, ...]:
+        """The texts by which an UNSUBSCRIBE ends it. EMQX's clients leave out the filter behind a `?`."""
+        return (self.text,) if self.echo or "?" not in self.text else (self.text, self.text.partition("?")[0])
 
 
 def read_subscription(

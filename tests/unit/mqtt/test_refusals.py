@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from cluster.mqtt.connection import _BYES, MqttConnection
@@ -18,6 +20,7 @@ from cluster.mqtt.packets import (
     SubackPacket,
     SubscribePacket,
     TopicRequest,
+    UnsubscribePacket,
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
@@ -98,6 +101,21 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
     (answer,) = PacketReader(1 << 20, version=5).feed(written)
     assert isinstance(answer, SubackPacket)
     assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 200
+
+
+def test_unsubscribing_from_many_topics_takes_linear_time() -> None:
+    connection = connected(ConnectPacket(version=5, client_id="a"))
+    connection.told(welcome())
+    texts = [f"air/{number}?x > 1" for number in range(4000)]
+    began_s = time.thread_time()
+    connection.received(encode(SubscribePacket(1, tuple(map(TopicRequest, texts))), 5), 1)
+    for request in range(len(texts)):
+        connection.told(frames.Done(request + 1))
+    connection.take()
+    subscribed_s = time.thread_time()
+    connection.received(encode(UnsubscribePacket(2, ("air/0", *texts, texts[1])), 5), 1)
+    assert time.thread_time() - subscribed_s < 3 * (subscribed_s - began_s)  # with room for the garbage collector
+    assert len(connection.take()[0]) == len(texts)
 
 
 def test_a_will_has_no_topic_of_the_broker() -> None:

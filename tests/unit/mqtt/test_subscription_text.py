@@ -110,5 +110,5 @@ def test_what_an_unsubscribe_ends() -> None:
         ("air/#", {"air/#"}, {"air", "#"}),
     ):
         found = read_subscription(text, NO_PROPERTIES)
-        assert all(found.is_ended_by(one) for one in ending)
-        assert not any(found.is_ended_by(one) for one in others)
+        assert ending.issubset(found.ended_by)
+        assert others.isdisjoint(found.ended_by)
