@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import NamedTuple
 
 from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
+from cluster.connection_point.context.filters import ContextFilter
 from cluster.connection_point.context.switching import ContextSwitching
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.filter_parsing import FilterParsing
+from cluster.connection_point.filter_task import ParsedSubscription
 from cluster.connection_point.filter_work import MERGE_US
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
@@ -19,9 +22,10 @@ from cluster.connection_point.shared import Shared
 from cluster.connection_point.shared_groups import split_policy
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
-from cluster.errors import FilterError, FilterNotPermittedError, PolicyError
+from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
+from cluster.folding.query import Query
 from cluster.language.normalise import Work
-from cluster.language.queue_policy import policy_of
+from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire import columns, frames
@@ -32,6 +36,17 @@ DURABLE_POLICIES = ("block", "drop_oldest")
 CHANGE_US = 20
 """What a change costs, in microseconds; and one more for every two bytes of its filter, and for every ten bytes of the
 normal form."""
+
+
+class _AcceptedSubscription(NamedTuple):
+    """A request that has passed all checks. policy: of its queue. stored_policy: as `split_policy` returns it."""
+
+    filter: str
+    rule: Query | None
+    normal_form: bytes
+    with_names: ContextFilter | None
+    policy: Policy
+    stored_policy: str
 
 
 class SubscriptionIntake:
@@ -63,68 +78,78 @@ class SubscriptionIntake:
 
     def subscribe(self, session: Session, frame: frames.Subscribe) -> int:
         """Check the request and pass it on; return what it cost, in microseconds."""
-        subscriptions = session.subscriptions
-        cost = CHANGE_US + len(frame.filter) // 2
         if not 0 <= frame.number < 1 << SUBSCRIPTION_BITS:
             raise Refusal("malformed", f"subscription number {frame.number}, allowed is below {1 << SUBSCRIPTION_BITS}")
-        new = frame.number not in subscriptions.held
-        limit = self._shared.limits.subscriptions
-        if session.permission.limits.subscriptions is not None:
-            limit = min(limit, session.permission.limits.subscriptions)
-        count = len(subscriptions.held)
-        if new and count >= limit and self._is_mqtt(session):
-            # Odd numbers only fetch what is retained (`cluster/mqtt/subscribing.py`), and have a limit of their own.
-            cost += count // 16
-            count = sum(number % 2 == frame.number % 2 for number in subscriptions.held)
-        if new and count >= limit:
-            self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
-            self._shared.write(
-                session, frames.Refused(frame.request, "too_many", f"{limit} subscriptions are open", None, limit)
-            )
-            return cost
-        valid = frame.initial == INITIAL_VALID
-        if valid and not new and session.durable is not None:
-            valid = False  # the answer was lost with a connection, so it is asked again; it is given that only once
-        if frame.initial not in (INITIAL_NONE, INITIAL_VALID) or (valid and not new):
-            reason = f"initial {frame.initial[:32]!r}, known are {INITIAL_NONE}, {INITIAL_VALID}"
-            if valid:
-                reason = f"subscription {frame.number} is open, a new one alone has initial {INITIAL_VALID}"
-            self._shared.write(session, frames.Refused(frame.request, "initial", reason, None, None))
-            return cost
-        parsed = self._filter_parsing.take(session, frame.filter)
-        filter, rule, normal_form = parsed.filter, parsed.rule, parsed.normal_form
-        merges = Work.merges - parsed.merges  # the cost counts in whichever process it arose
+        cost = CHANGE_US + len(frame.filter) // 2
+        if self._counts_by_parity(session, frame.number):
+            cost += len(session.subscriptions.held) // 16
+        merges = Work.merges
         try:
-            limits = self._receive_permissions.limits
-            queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
-            policy = policy_of(queue_policy, limits)
-            if parsed.error is not None:
-                raise parsed.error
-            if parsed.shared is not None and not session.knows_shared_rules:
-                raise FilterError("this client is too old for shared rules")
-            if parsed.shared is not None and session.context_filter(frame.number) is not None:
-                raise FilterError("a subscription that has had $names cannot become shared: open a new one")
-            if rule is not None:
-                self._folds.check(session, frame.number)
-            with_names = self._contexts.read(session, frame.number, filter)
-            if with_names is not None:
-                normal_form = with_names.filed_form(session.permission, limits)
-        except PolicyError as error:
-            self._shared.write(
-                session, frames.Refused(frame.request, error.code, error.reason, error.position, error.limit)
-            )
+            self._check_count(session, frame.number)
+            _check_initial(session, frame)
+            parsed = self._filter_parsing.take(session, frame.filter)
+            merges = Work.merges - parsed.merges  # the cost counts in whichever process it arose
+            accepted = self._accept(session, frame, parsed)
+        except RefusedError as error:
+            self._refuse(session, frame.request, error)
             return cost
         except FilterError as error:
-            self._shared.write(
-                session, frames.Refused(frame.request, error.code, error.reason, error.position, error.limit)
-            )
+            self._refuse(session, frame.request, error)
             self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
+        self._open(session, frame, accepted)
+        return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
+
+    def _refuse(self, session: Session, request: int, error: RefusedError | FilterError) -> None:
+        position = error.position if isinstance(error, PolicyError | FilterError) else None
+        self._shared.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
+
+    def _limit(self, session: Session) -> int:
+        """Return how many subscriptions the session may have."""
+        limit, of_role = self._shared.limits.subscriptions, session.permission.limits.subscriptions
+        return limit if of_role is None else min(limit, of_role)
+
+    def _counts_by_parity(self, session: Session, number: int) -> bool:
+        """Tell whether this is a new subscription of an MQTT client that has reached the limit.
+
+        Its odd numbers only fetch what is retained (`cluster/mqtt/subscribing.py`), and have a limit of their own.
+        """
+        held = session.subscriptions.held
+        return number not in held and len(held) >= self._limit(session) and self._is_mqtt(session)
+
+    def _check_count(self, session: Session, number: int) -> None:
+        """Raise RefusedError if the subscription is one too many."""
+        held, limit = session.subscriptions.held, self._limit(session)
+        count = sum(one % 2 == number % 2 for one in held) if self._counts_by_parity(session, number) else len(held)
+        if number not in held and count >= limit:
+            self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
+            raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
+
+    def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
+        """Check policy, filter and rule against the session. Raises PolicyError or FilterError."""
+        limits = self._receive_permissions.limits
+        queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
+        policy = policy_of(queue_policy, limits)
+        if parsed.error is not None:
+            raise parsed.error
+        if parsed.shared is not None and not session.knows_shared_rules:
+            raise FilterError("this client is too old for shared rules")
+        if parsed.shared is not None and session.context_filter(frame.number) is not None:
+            raise FilterError("a subscription that has had $names cannot become shared: open a new one")
+        if parsed.rule is not None:
+            self._folds.check(session, frame.number)
+        with_names = self._contexts.read(session, frame.number, parsed.filter)
+        normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
+        if session.durable is not None and queue_policy not in DURABLE_POLICIES:
+            raise PolicyError(f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}")
+        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy)
+
+    def _open(self, session: Session, frame: frames.Subscribe, accepted: _AcceptedSubscription) -> None:
+        """Open or update the subscription, and send it to the matchers."""
+        filter, rule, normal_form, with_names, policy, stored_policy = accepted
+        subscriptions = session.subscriptions
+        valid = asks_for_valid = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
         if session.durable is not None:
-            if queue_policy not in DURABLE_POLICIES:
-                reason = f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}"
-                self._shared.write(session, frames.Refused(frame.request, "policy", reason, None, None))
-                return cost
             session.durable.hold(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
@@ -143,9 +168,8 @@ class SubscriptionIntake:
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
-            valid = new and frame.initial == INITIAL_VALID  # also where a rule's state has brought the first ones
-            self._contexts.open(session, frame.number, with_names, valid=valid, again=frame.again)
-        return cost + max(len(normal_form) // 10, MERGE_US * (Work.merges - merges))
+            # Also where a rule's state has brought the first valid publications.
+            self._contexts.open(session, frame.number, with_names, valid=asks_for_valid, again=frame.again)
 
     def _is_mqtt(self, session: Session) -> bool:
         return session.connection is not None and self._shared.connections[session.connection].is_mqtt
@@ -229,3 +253,15 @@ class SubscriptionIntake:
     def _done(self, session: Session, connection: int | None, request: int) -> None:
         if connection == session.connection:
             self._shared.write(session, frames.Done(request))
+
+
+def _check_initial(session: Session, frame: frames.Subscribe) -> None:
+    """Raise RefusedError for an unknown `initial`, and if an update asks for what is valid.
+
+    A durable session may ask again, as the answer can be lost with a connection. It gets what is valid only once.
+    """
+    if frame.initial not in (INITIAL_NONE, INITIAL_VALID):
+        raise RefusedError(f"initial {frame.initial[:32]!r}, known are {INITIAL_NONE}, {INITIAL_VALID}", code="initial")
+    if frame.initial == INITIAL_VALID and frame.number in session.subscriptions.held and session.durable is None:
+        reason = f"subscription {frame.number} is open, a new one alone has initial {INITIAL_VALID}"
+        raise RefusedError(reason, code="initial")
