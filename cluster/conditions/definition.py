@@ -12,14 +12,14 @@ import msgspec
 from cluster.errors import FilterError, FilterNotPermittedError, RefusedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, decode_normal, encode_normal
-from cluster.language.context import names_in
+from cluster.language.context import NEVER_TRUE, names_in
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.text import tree_of_text
-from cluster.language.tree import Not, Tree, all_of, comparison, member_of
+from cluster.language.tree import And, Not, Or, Tree, all_of, any_of, comparison, member_of
 from cluster.messages import Definition
 from cluster.wire.frames import Define
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE, SHARED_PREFIX
@@ -52,10 +52,23 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
     """
     _check_text(text)
     filter, rule = _canonical(text, limits)
+    filter = _without_carried(filter)
     name = SHARED_PREFIX + digest(msgspec.msgpack.encode((filter, rule, receives)))
     definition = Definition(name, filter, rule, kind="shared", receives=receives)
     check_subscription(definition, limits)
     return definition
+
+
+def _without_carried(filter: str) -> str:
+    """Return a canonical filter without a last alternative `not true and ...`.
+
+    A kept MQTT session carries its options there (`mqtt/subscribing.py`). They must not give it a state of its own.
+    """
+    match tree_of_text(filter, WIDEST_LIMITS):
+        case Or((*others, And((first, _)))) if first == NEVER_TRUE:
+            return text_of(any_of(others))
+        case _:
+            return filter
 
 
 def shared_form(definition: Definition) -> bytes:

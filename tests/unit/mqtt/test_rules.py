@@ -75,6 +75,20 @@ def test_a_kept_session_keeps_the_state_of_its_rule():
     in_cluster(body)
 
 
+@pytest.mark.parametrize("topics", ["air/28", "air/#", "#"])
+def test_a_kept_session_shares_a_rule_with_a_clean_one(topics):
+    async def body(_, one, other):
+        text = f"{topics}?* then when no2 > 40 per topic shared"
+        clean, kept = await Device().connect(one, "clean"), await Device().connect(other, "kept", properties=HOUR)
+        await clean.subscribe(text)
+        await publish(one, b'{"no2": 50}')
+        alarm = await clean.message()
+        await kept.subscribe(text)
+        assert await kept.message() == alarm
+
+    in_cluster(body)
+
+
 def test_what_is_refused_says_why():
     async def body(_, one, other):
         device = await Device().connect(one)
