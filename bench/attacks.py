@@ -69,7 +69,7 @@ class Wire:
         self._frames = FrameReader(64 * MEGABYTE)
         self._bye: str | None = None
         self.welcome: Welcome | None = None
-        self.acknowledged = 0
+        self.acknowledged = self.credit_upto = 0
 
     async def send(self, data: bytes) -> bool:
         """Write and wait until the socket takes more; False when the connection is gone."""
@@ -100,10 +100,11 @@ class Wire:
                     case Bye(code):
                         self._bye = code
                     case Welcome() as welcome:
-                        self.welcome = welcome
+                        self.welcome, self.credit_upto = welcome, welcome.publish_window
                     case Refused(_, code):
                         self._tally.refused[code] += 1
-                    case Acknowledged(upto, _, _, rejected):
+                    case Acknowledged(upto, window, _, rejected):
+                        self.credit_upto = max(self.credit_upto, upto + window)
                         self.acknowledged = upto
                         self._tally.rejected += len(rejected)
                     case _:
@@ -388,7 +389,10 @@ async def bad_publications_attack(attack: Attack) -> None:
 
     async def work(wire: Wire, place: int) -> None:
         sequence = 1
-        for run in [runs[(place + step) % len(runs)] for step in range(4)]:
+        for whole in [runs[(place + step) % len(runs)] for step in range(4)]:
+            run = whole[: wire.credit_upto - sequence + 1]  # with more it would be cut off, at no cost to anybody
+            if not run:
+                break
             lengths = struct.pack(f"<{len(run)}I", *map(len, run))
             await wire.send(encode_frame(Publish(sequence, ACKNOWLEDGE_MATCHED, lengths, b"".join(run))))
             sequence += len(run)

@@ -4,7 +4,7 @@
 
 All machines run in this process, without sockets and users. Two of the attacks of `bench.attacks` come one after the
 other, each spread over SECONDS of simulated time: 20 clients ask for 50 of the costliest filters each, and 60 clients
-publish what is malformed, up to 8,000 in a frame. `bench.hostile` shows the same to a subscriber on a real cluster.
+publish what is malformed, as much as they may. `bench.hostile` shows the same to a subscriber on a real cluster.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ class World:
         self.refused: Counter[str] = Counter()
         self._readers: dict[int, FrameReader] = {}
         self._acknowledged: Counter[int] = Counter()
+        self._window: dict[int, int] = {}
         self._assembly = Assembly(Config(), self._written)
         self._now_ms = 0
         self.tick()
@@ -41,7 +42,10 @@ class World:
     def _written(self, _: Peer, connection: int, data: bytes | None) -> None:
         for body in self._readers[connection].feed(data or b""):
             match decode_server_frame(body):
-                case frames.Acknowledged(upto):
+                case frames.Welcome() as welcome:
+                    self._window[connection] = welcome.publish_window
+                case frames.Acknowledged(upto, window):
+                    self._window[connection] = window
                     self._acknowledged[connection] = upto
                 case frames.Bye(code):
                     self.refused[code] += 1
@@ -79,7 +83,10 @@ class World:
         self.settle()
 
     def publish(self, connection: int, run: list[bytes]) -> bool:
-        """Publish what follows; return whether it was acknowledged."""
+        """Publish as much of the run as the credit allows; return whether any was acknowledged."""
+        run = run[: self._window[connection]]
+        if not run:
+            return False
         first = self._acknowledged[connection] + 1
         lengths = struct.pack(f"<{len(run)}I", *map(len, run))
         self.say(connection, frames.Publish(first, frames.ACKNOWLEDGE_MATCHED, lengths, b"".join(run)))

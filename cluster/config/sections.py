@@ -238,6 +238,7 @@ class Flow(Settings, frozen=True):
     batch_publications: Publications that an access point sends to the matchers at once, at most.
     gather_ms: While more than 300 single small messages a second come from many clients, each waits up to so long for
         others, which saves most of the processor time. 0: none waits.
+    publish_first_window: Publications that a new SDK connection may send at once; 8 more with each one accepted.
     """
 
     publish_window: Positive = 8192
@@ -251,6 +252,7 @@ class Flow(Settings, frozen=True):
     stall_ms: Positive = 30_000
     batch_publications: Positive = 1024
     gather_ms: Annotated[int, Meta(ge=0, le=30)] = 8
+    publish_first_window: Positive = 256
 
 
 class Durable(Settings, frozen=True):

@@ -15,7 +15,7 @@ FAILED = frozenset(
 )
 """Codes of Bye that stand for a failure of a connection without a login."""
 BROKEN = frozenset({"malformed", "too_large", "over_credit"})
-"""Those that do so after a login as well."""
+"""Codes of Bye that count as a failure even if the client has logged in: it has broken the protocol."""
 CALM_MS = 1000
 
 

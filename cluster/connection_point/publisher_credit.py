@@ -4,6 +4,8 @@ Welcome and each acknowledgement tell a client its window: how many publications
 acknowledged ones. That is the least of
 
     flow.publish_window   the same for everybody
+    its start             flow.publish_first_window, and GROWTH more with each accepted publication. A whole window
+                          of malformed ones would hold others up for 50 ms; MQTT clients and conditions can send none
     its standing          rises by 1 with each publication that is accepted, and falls by 100 with each that is refused.
                           While the cluster refuses very many (REFUSED_PER_S), new clients, and those whose publications
                           were refused, get STANDING_LEAST at most
@@ -25,6 +27,8 @@ from cluster.connection_point.shared import Shared
 from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
+GROWTH: Final = 8
+"""A client that publishes at full speed has the whole window after two acknowledgements."""
 STANDINGS: Final = 2
 """The best standing, in windows: so a few refused publications change nothing."""
 STANDING_LEAST: Final = 16
@@ -57,9 +61,11 @@ class PublisherCredit:
 
     def begin(self, session: Session) -> tuple[int, int]:
         """Return the window, in publications and bytes, that Welcome tells."""
-        own = session.publications
+        flow, own = self._shared.flow, session.publications
         own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
+        is_mqtt = session.connection is not None and self._shared.connections[session.connection].is_mqtt
+        own.earned_window = flow.publish_window if is_mqtt or session.is_condition else flow.publish_first_window
         own.budget = self._budget(session)
         if own.budget is not None:
             own.budget.clients += 1
@@ -83,7 +89,7 @@ class PublisherCredit:
         flow, own = self._shared.flow, session.publications
         share = flow.publish_pool_bytes // max(self.publishers, 1)
         window_bytes = min(flow.publish_window_bytes, max(share, flow.publish_floor_bytes))
-        window = min(flow.publish_window, own.standing)
+        window = min(flow.publish_window, own.standing, own.earned_window)
         if own.standing < self.best and not self._is_calm:
             window = min(window, STANDING_LEAST)
         budget = own.budget
@@ -142,6 +148,7 @@ class PublisherCredit:
     def acknowledged(self, session: Session, count: int, refused: int) -> None:
         """Take note of what became of publications: `count` are acknowledged, `refused` of them were refused."""
         own = session.publications
+        own.earned_window += GROWTH * max(count - refused, 0)
         if not refused and own.standing == self.best:
             return
         standing = own.standing + count - REFUSED_COSTS * refused

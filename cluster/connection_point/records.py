@@ -132,6 +132,7 @@ class ClientPublications:
     told_window, told_window_bytes: the window that the client was last told.
     credit_upto:       the last sequence that any window has allowed.
     standing:          how large the window may be that its conduct allows; see `publisher_credit.py`.
+    earned_window:     how far its window has grown since it connected.
     budget:            of its user, or of what was refused; None if nothing limits it.
     unacknowledged:    the run, lengths and payload of each Publish frame that is not acknowledged, as others get it.
     sizes:             the bytes of each of these frames' payload, as the client has sent it; `flight_bytes` in all.
@@ -154,6 +155,7 @@ class ClientPublications:
     told_window_bytes: int = 0
     credit_upto: int = 0
     standing: int = 0
+    earned_window: int = 0
     budget: PublishingBudget | None = None
     unacknowledged: list[tuple[Run, bytes, bytes]] = field(default_factory=list)
     sizes: list[int] = field(default_factory=list)

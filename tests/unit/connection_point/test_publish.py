@@ -204,7 +204,11 @@ def test_windows_shrink_as_publishers_share_the_pool() -> None:
 
 def ample() -> Edge:
     """A window of 1,000 publications and 20,000 bytes, frames of at most 4,096."""
-    return Edge(small_config(publish_window=1000, publish_window_bytes=20_000, publish_pool_bytes=1 << 20))
+    return Edge(
+        small_config(
+            publish_window=1000, publish_first_window=1000, publish_window_bytes=20_000, publish_pool_bytes=1 << 20
+        )
+    )
 
 
 def told_once(edge: Edge, connection: int) -> None:
@@ -286,7 +290,11 @@ def test_a_publisher_that_may_want_its_credit_is_told_at_once() -> None:
 
 
 def test_a_changed_credit_is_told_at_once() -> None:
-    edge = Edge(small_config(publish_window=1000, publish_window_bytes=20_000, publish_pool_bytes=30_000))
+    edge = Edge(
+        small_config(
+            publish_window=1000, publish_first_window=1000, publish_window_bytes=20_000, publish_pool_bytes=30_000
+        )
+    )
     first, second = edge.login("a"), edge.login("b")
     told_once(edge, first)
     edge.say(second, publish(1))

@@ -7,7 +7,7 @@ import random
 import msgspec
 import pytest
 
-from cluster.config import Config
+from cluster.config import Config, Flow
 from cluster.messages import COORDINATOR_PEER, Received, Users
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.wire import frames
@@ -154,8 +154,21 @@ def told(edge: Edge, connection: int) -> frames.Acknowledged:
     return last
 
 
-def test_a_few_refused_publications_change_nothing() -> None:
+def test_the_first_window_grows_with_accepted_publications_alone() -> None:
     edge = Edge(Config())
+    connection = edge.login()
+    refuse(edge, connection, 1, 10)
+    sent, windows = 10, [told(edge, connection).window]
+    for _ in range(2):
+        say(edge, connection, publish(sent + 1, windows[-1]))
+        sent += windows[-1]
+        edge.acknowledge(edge.key(connection), sent)
+        windows.append(told(edge, connection).window)
+    assert windows == [256, 2304, WINDOW]
+
+
+def test_a_few_refused_publications_change_nothing() -> None:
+    edge = Edge(Config(flow=Flow(publish_first_window=WINDOW)))
     connection = edge.login()
     for number in range(1, 51):
         refuse(edge, connection, number, 1)
@@ -163,7 +176,7 @@ def test_a_few_refused_publications_change_nothing() -> None:
 
 
 def test_who_publishes_much_that_is_refused_has_to_wait_and_others_do_not() -> None:
-    edge = Edge(Config())
+    edge = Edge(Config(flow=Flow(publish_first_window=WINDOW)))
     loud, quiet = edge.login("loud"), edge.login("quiet")
     refuse(edge, loud, 1, 5000)
     assert told(edge, loud).window == 0
