@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import Connection, Refusal
+from cluster.connection_point.records import TURN_US, Connection, Refusal
 from cluster.connection_point.subscription_intake import CHANGE_US
 from cluster.messages import CloseClient
 from cluster.messages.ids import SESSION_MASK
@@ -58,6 +58,10 @@ class ClientRequests:
             return self._shared.recovering or parts.validity.full
         return False
 
+    def waits_for_filter(self, connection: Connection) -> bool:
+        """Tell whether the frame that has to wait does so for the budget of filters, or for their worker."""
+        return self._parts.filter_work.holds(connection.number) or self._parts.filter_parsing.holds(connection.number)
+
     def handle(self, connection: Connection, frame: frames.ClientFrame, now_us: int) -> None:
         """Do what the client asks for. Raises Refusal."""
         parts, session = self._parts, connection.session
@@ -97,7 +101,8 @@ class ClientRequests:
                 connection.allowance -= CHANGE_US
             case frames.Subscribe():
                 cost = parts.subscription_intake.subscribe(session, frame)
-                connection.allowance -= cost
+                # A debt is paid off in empty rounds, which would spend the worker's time here once more.
+                connection.allowance -= min(cost, TURN_US) if parts.filter_parsing.has_worker else cost
                 parts.filter_work.spend(connection, cost)
             case frames.Unsubscribe():
                 connection.allowance -= CHANGE_US

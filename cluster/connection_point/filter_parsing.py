@@ -54,6 +54,10 @@ class FilterParsing:
             self._shared.out.append(ParseFilter(user, task))
         return parsed is None
 
+    def holds(self, connection: int) -> bool:
+        """Tell whether the next subscription of this connection waits for the worker."""
+        return connection in self._next and self._next[connection][1] is None
+
     def _if_cheap(self, task: FilterTask) -> ParsedSubscription | None:
         if len(task.text) > CHEAP_CHARACTERS:
             return None

@@ -111,6 +111,7 @@ class ConnectionPoint:
                 self._peer_messages.go_on_reading(parts.login.authenticated(event))
             case FilterParsed():
                 parts.filter_parsing.parsed(event)
+                self._turns.unpark()
             case ClientClosed(number):
                 if number in self._mqtt.clients:
                     self._mqtt.left(number)
@@ -213,6 +214,7 @@ class ConnectionPoint:
         parts.notification_intake.hurry()
         parts.notification_writer.tick()
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
+        self._turns.unpark()
         parts.filter_judge.tick()
         parts.folds.tick()
         parts.fold_moves.tick()

@@ -36,6 +36,7 @@ class Turns:
     """Handles the frames of all clients.
 
     _behind: connections with frames that wait, the next to have its turn first.
+    _parked: connections whose next frame waits for a filter's budget or worker. Rounds leave them out until `unpark`.
     _spent:  connections that have used up some of their allowance.
     """
 
@@ -53,6 +54,7 @@ class Turns:
         self._changes = changes
         self._validity = validity
         self._behind: dict[int, Connection] = {}
+        self._parked: dict[int, Connection] = {}
         self._spent: dict[int, Connection] = {}
 
     def closed(self, number: int) -> None:
@@ -111,7 +113,11 @@ class Turns:
             return
         self._spent[number] = connection
         if bodies:
-            self._behind[number] = connection
+            if connection.waits and self._client_requests.waits_for_filter(connection):
+                self._behind.pop(number, None)
+                self._parked[number] = connection
+            else:
+                self._behind[number] = connection
             self._connections.pause(connection)
             return
         self._behind.pop(number, None)
@@ -161,7 +167,13 @@ class Turns:
         ):
             self._shared.out.append(Again())
 
+    def unpark(self) -> None:
+        """Try the frames again that wait for a filter, as time has passed or the worker is done."""
+        self._behind |= self._parked
+        self._parked.clear()
+
     def forget(self, number: int) -> None:
         """The connection is no more."""
         self._behind.pop(number, None)
+        self._parked.pop(number, None)
         self._spent.pop(number, None)

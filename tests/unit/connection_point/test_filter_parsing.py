@@ -54,6 +54,17 @@ def test_a_costly_filter_holds_up_its_own_client_alone(edge, costly, fails):
     assert (edge.heard(connection), edge.tasks) == ([Done(0), Done(1)], [])
 
 
+def test_a_filter_that_waits_costs_nothing_in_the_rounds_of_others(edge, monkeypatch):
+    connection = enter(edge)
+    asked(edge, connection, WIDE)
+    with monkeypatch.context() as patch:
+        patch.setattr("cluster.connection_point.turns.decode_client_frame", lambda _: pytest.fail("it was tried again"))
+        edge.drain()
+    edge.pass_ms(100)
+    work(edge)
+    assert edge.heard(connection) == [Done(0)]
+
+
 def test_users_take_turns_at_the_worker(edge):
     for user, name in [("pza", "1"), ("pza", "2"), ("other", "1")]:
         asked(edge, enter(edge, user, name), WIDE)
