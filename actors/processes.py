@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import gc
 import logging
 import os
+import platform
 import sys
 from pathlib import Path
 from typing import Any
@@ -18,6 +20,9 @@ log = logging.getLogger("kittiwake")
 
 FAILED_EXIT = 70
 """The exit status of a process whose machine raised (EX_SOFTWARE)."""
+HEAP_BLOCK_BYTES, HEAP_KEPT_BYTES = 4 << 20, 12 << 20
+"""The largest block that comes from the heap, and how much of the heap may stay free: some copies of a frame."""
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
 def actor_options(
@@ -46,14 +51,23 @@ def actor_options(
 
 
 def prepare_process() -> None:
-    """Set up the log, give the process normal priority, and have garbage collected seldom."""
+    """Set up the log, give the process normal priority, and have memory collected and returned seldom."""
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(levelname)s %(name)s: %(message)s")
     _take_normal_priority()
+    _keep_heap()
     # Nothing on the data path makes reference cycles; a collection only costs delay.
     gc.collect()
     gc.freeze()
     # The youngest objects are few enough to be looked through in some milliseconds, while thousands of clients log in.
     gc.set_threshold(20_000, 100, 20)
+
+
+def _keep_heap() -> None:
+    """Have glibc keep the memory of large frames. To get 1 MB from the system anew takes up to 3 ms for each copy."""
+    if platform.libc_ver()[0] == "glibc":
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, HEAP_KEPT_BYTES)
 
 
 def _take_normal_priority() -> None:

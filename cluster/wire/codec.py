@@ -93,13 +93,15 @@ class FrameReader:
                 are lost with the connection; the reader is of no use afterwards.
         """
         rest = self._rest
+        bodies = []
         if rest:
             rest += data
-            if len(rest) < 4 or len(rest) < 4 + self._announced(rest, 0):
+            if len(rest) < 4 or len(rest) < (stop := 4 + self._announced(rest, 0)):
                 return []
-            data = bytes(rest)
+            with memoryview(rest) as view:  # a large frame is copied once
+                bodies.append(bytes(view[4:stop]))
+                data = bytes(view[stop:])
             rest.clear()
-        bodies = []
         position, end = 0, len(data)
         while end - position >= 4:
             stop = position + 4 + self._announced(data, position)

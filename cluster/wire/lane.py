@@ -32,6 +32,8 @@ _HEADER = struct.Struct("<BQ")
 HEADER_BYTES = _HEADER.size
 _frame_start = struct.Struct("<IBQ").pack
 
+COPIED_BYTES = 1 << 16
+"""A larger message is handed on as a view of its frame."""
 WINDOW_MESSAGES = 4096
 WINDOW_BYTES = 32 << 20
 
@@ -178,7 +180,7 @@ class Lane:
 
     # Receiving ---------------------------------------------------------------------------------------------
 
-    def receive(self, body: bytes) -> bytes | None:
+    def receive(self, body: bytes) -> bytes | memoryview | None:
         """Take one frame's body, without its length; return its message if it is the next one. Raises CodecError."""
         if len(body) < HEADER_BYTES:
             raise CodecError(f"a lane frame of {len(body)} bytes, the header alone has {HEADER_BYTES}")
@@ -201,7 +203,7 @@ class Lane:
         self._untold_bytes += len(body)
         if number - self._told >= self._tell_messages or self._untold_bytes >= self._tell_bytes:
             self._tell()
-        return body[HEADER_BYTES:]
+        return body[HEADER_BYTES:] if len(body) < COPIED_BYTES else memoryview(body)[HEADER_BYTES:]
 
     def _tell(self) -> None:
         self._told = self._received
