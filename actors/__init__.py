@@ -10,6 +10,7 @@ In the order of reading:
     tls_socket.py, handshakes.py, certificate_files.py
                             ... and their TLS
     filter_worker.py        the process that parses a connection point's costly filters
+    background.py           lets that process, and TLS handshakes, give way to notifications
     performers.py           what a shell needs of those who start processes, write files and check logins
     start.py                opens the ports of a slice or of the coordinator, and restores what is on disk
     session_store.py, store.py, output_writer.py

@@ -18,9 +18,10 @@ from actors.mqtt_socket import MqttSocket, WebRules
 from actors.tls_socket import TlsSocket
 from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientFree, ClientFull, Event, HandshakeFailed
 
-CLOSED_A_TURN = 8
-"""Ended connections that the machine hears of in one turn of the loop. Thousands end at once when a network fails, and
-the other clients would wait until all of them are cleared away."""
+CLOSED_A_TURN = 4
+CLOSED_REST_S = 0.004
+"""The machine hears of so many ended connections at a time, with this rest in between, and of one with each new one.
+Thousands end at once when a network fails, and clearing them away would take the processor from the other clients."""
 
 
 class Clients:
@@ -49,6 +50,7 @@ class Clients:
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}
         self._closed: deque[int] = deque()
+        self._is_telling_closed = False
         self._next_number = 1
 
     async def bind(self) -> tuple[str, int]:
@@ -143,6 +145,8 @@ class Clients:
 
     def connected(self, client: ClientSocket) -> None:
         """Take note of a socket that was accepted."""
+        if self._closed:
+            self._dispatch(ClientClosed(self._closed.popleft()))
         client.number = self._next_number
         self._next_number += 1
         self.sockets[client.number] = client
@@ -166,12 +170,14 @@ class Clients:
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)
-        if not self._closed:
+        if not self._is_telling_closed:
+            self._is_telling_closed = True
             self._loop.call_soon(self._tell_closed)
         self._closed.append(client.number)
 
     def _tell_closed(self) -> None:
         for _ in range(min(CLOSED_A_TURN, len(self._closed))):
             self._dispatch(ClientClosed(self._closed.popleft()))
+        self._is_telling_closed = bool(self._closed)
         if self._closed:
-            self._loop.call_soon(self._tell_closed)
+            self._loop.call_later(CLOSED_REST_S, self._tell_closed)

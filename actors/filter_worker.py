@@ -18,6 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from actors.background import give_way
 from cluster.messages import FilterParsed
 
 NICENESS = 10
@@ -48,6 +49,7 @@ class FilterWorker:
             if self._process is None:
                 self._process = subprocess.Popen(COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
                 os.setpriority(os.PRIO_PROCESS, self._process.pid, os.nice(0) + NICENESS)
+                give_way(self._process.pid)
             assert self._process.stdin is not None
             assert self._process.stdout is not None
             pickle.dump(task, self._process.stdin)

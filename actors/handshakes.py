@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from actors.background import give_way
 from actors.certificate_files import CertificateFiles
 
 if TYPE_CHECKING:
@@ -95,6 +96,7 @@ class Handshakes:
         self._failed(address, reason)
 
     def _work(self) -> None:
+        give_way()
         while True:
             with self._changed:
                 while not self._waiting and not self._stopped:

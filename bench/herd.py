@@ -236,6 +236,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
                 await workers.receive(name)
             await delays()
             before = await cores()
+            await asyncio.sleep(options.calm - BUSY_S)
             calm = await delays()
             stormy: list[float] = []
             back: list[float | None] = []
@@ -287,6 +288,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--connection-points", type=int, default=1)
     parser.add_argument("--processes", type=int, default=2, help="that the clients are in")
     parser.add_argument("--timeout", type=float, default=60.0, help="seconds to be back, and to hear")
+    parser.add_argument("--calm", type=float, default=15.0, help="seconds that the witness is measured before the cut")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if min(options.clients, options.rounds, options.connection_points, options.processes) < 1 or options.timeout <= 0:

@@ -5,7 +5,7 @@
 Starts a cluster as in configs/local.yaml, on any free port, without a matched output: joining its segments takes some
 20 MB of an exit point now and then, attack or not. A victim publishes at a fixed rate, open loop; a victim
 subscriber notes when each publication arrives, its delay counted from when it was due. The attacks of `bench.attacks`
-run one after the other, each after as long a time without any, from one process at nice 10: so that what is measured is
+run one after the other, each after as long a time without any, from one process that gives way: so what is measured is
 the broker and not the generator beside it, and whatever else the machine does falls on both kinds of time alike.
 Meanwhile a fresh client logs in twice a second.
 
@@ -38,6 +38,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from actors.background import give_way
 from bench.attacks import ATTACKS, Attack
 from bench.environment import environment
 from bench.load import PATIENT
@@ -136,6 +137,7 @@ def attacker(
 ) -> None:
     """The attackers' process."""
     os.nice(NICE)
+    give_way()
     run(_attack(address, names, seconds, scale, seed, pipe))
 
 

@@ -41,7 +41,7 @@ def test_whom_slow_subscribers_cost_something_is_told() -> None:
 
 
 def test_a_small_herd_comes_back_whole() -> None:
-    figures = figures_of("herd", "--clients", "60", "--rounds", "2", "--tls")
+    figures = figures_of("herd", "--clients", "60", "--rounds", "2", "--tls", "--calm", "1")
     assert (figures["not_back"], figures["sessions"]) == (0, 60)
     assert figures["back_s"]["max"] is not None
 

@@ -16,13 +16,14 @@ import pytest
 from websockets.asyncio.client import connect as open_web_socket
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from actors.clients import Clients
+from actors.client_socket import ClientSocket
+from actors.clients import CLOSED_A_TURN, Clients
 from actors.mqtt_socket import WebRules
 from actors.start import MQTT_PORT, _client_port, _mqtt_port
 from actors.web_socket import FIRST_BYTES, WebSocket
 from cluster.client import connect
 from cluster.config import ClientPort, Config, MqttSettings, TlsFiles
-from cluster.messages import CONNECTION_POINT, Event, Peer
+from cluster.messages import CONNECTION_POINT, ClientClosed, ClientConnected, Event, Peer
 from tests.unit.actors.test_shells import LOOPBACK, Sockets, sockets
 from tests.unit.client.certificates import Authority
 from tests.unit.conversation import conversation
@@ -182,3 +183,23 @@ async def test_a_replacement_listens_where_the_first_one_did() -> None:
         writer.write(HELLO)
         assert await reader.readexactly(4) == WELCOME
         writer.close()
+
+
+@conversation
+async def test_connections_that_end_together_are_told_in_portions_and_one_with_each_new_one() -> None:
+    events: list[Event] = []
+    clients = Clients(events.append, (LOOPBACK, 0))
+    sockets = [ClientSocket(clients) for _ in range(20)]
+    for one in sockets:
+        clients.connected(one)
+    for one in sockets:
+        clients.closed(one)
+    events.clear()
+    await asyncio.sleep(0)
+    assert len(events) == CLOSED_A_TURN
+    clients.connected(ClientSocket(clients))
+    assert events.pop() == ClientConnected(21)
+    assert len(events) == CLOSED_A_TURN + 1
+    while len(events) < 20:
+        await asyncio.sleep(0.005)
+    assert events == [ClientClosed(number) for number in range(1, 21)]
