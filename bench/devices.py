@@ -23,11 +23,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import resource
 import sys
 import tempfile
 from typing import Any
 
+from actors.open_files import allow_open_files
 from bench.brokers import RunningBroker, command_of, other_broker, own_broker
 from bench.device_clients import ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.device_load import devices, subscribers
@@ -131,8 +131,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
 def main(arguments: list[str] | None = None) -> int:
     """Run from the command line; 1 if Kittiwake has delivered a wrong reading, or missed one at the lowest rate."""
     options = _options(arguments)
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    allow_open_files()
     with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory, contextlib.redirect_stdout(sys.stderr):
         brokers = asyncio.run(measure(options, directory))
     figures = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters")}

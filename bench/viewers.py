@@ -20,7 +20,6 @@ import itertools
 import os
 import random
 import re
-import resource
 import signal
 import tempfile
 import time
@@ -29,6 +28,7 @@ from typing import Any
 
 import aiohttp
 
+from actors.open_files import allow_open_files
 from bench.environment import environment
 from bench.printing import show
 from bench.process import cpu_s, rss_mb, run
@@ -88,8 +88,7 @@ def hold_viewers(url: str, count: int, pipe: Any) -> None:
             for task in tasks:
                 task.cancel()
 
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    allow_open_files()
     run(hold())
 
 

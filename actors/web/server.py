@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import resource
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -13,6 +12,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from actors.certificate_files import CertificateFiles
+from actors.open_files import allow_open_files
 from actors.web import city, guard, history
 from actors.web.console import routes as console
 from actors.web.listening import BACKLOG
@@ -53,9 +53,7 @@ async def serve_for_ever(site: Site, listener: socket.socket) -> None:
     """Set this process up as the web process, and serve until cancelled."""
     logging.basicConfig(format="kittiwake web: %(message)s")
     logging.getLogger("aiohttp.server").addFilter(_is_own_fault)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # the usual 1,024 are fewer than web.viewers
+    allow_open_files()  # the usual 1,024 are fewer than web.viewers
     async with serving(site, listener) as app:
         await app[city.LIVE_MAP]
 
