@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import shutil
 import tempfile
@@ -47,6 +48,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.path in lasting,
         )
     )
+
+
+def pytest_collection_finish() -> None:
+    """Keep the modules and tests out of garbage collections, and have these come seldom, as in a slice."""
+    gc.freeze()
+    gc.set_threshold(20_000)
 
 
 class Spread(LoadScopeScheduling):
