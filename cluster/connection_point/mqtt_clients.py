@@ -33,7 +33,7 @@ from cluster.messages import (
     ResumeClient,
     SendClient,
 )
-from cluster.mqtt.connection import MqttConnection
+from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import Settings
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.reader import KnownTopics
@@ -112,6 +112,7 @@ class MqttClients:
         self._touched: dict[int, MqttClient] = {}
         self._sweep = Sweep(self.clients)
         self._checked_ms = 0
+        self._next_tick = TickTime()
 
     def _connect(self, number: int, address: str, certificate_name: str) -> None:
         self._accept(number, address, certificate_name)
@@ -134,14 +135,14 @@ class MqttClients:
 
     def received(self, reads: list[ClientBytes]) -> None:
         """Take what came of clients; the frames of those that don't speak MQTT go to the machine as they are."""
-        now_ms, size = self._shared.now_ms, 0
+        next_tick, size = self._next_tick, 0
         for read in reads:
             client = self.clients.get(read.connection)
             if client is None:
                 self._take(read)
                 continue
             size += len(read.data)
-            if client.connection.received(read.data, read.now_us, now_ms):
+            if client.connection.received(read.data, read.now_us, next_tick):
                 self._touched[read.connection] = client
         self._system.bytes_received += size
 
@@ -162,6 +163,8 @@ class MqttClients:
         """Look for clients that are silent, and those that are due the broker's figures."""
         self._system.started_ms = self._system.started_ms or now_ms
         self.forwarded.send()
+        self._next_tick.now_ms = now_ms
+        self._next_tick = TickTime()
         elapsed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         for client in self._sweep.portion(elapsed_ms):
             number = client.event.connection

@@ -119,6 +119,15 @@ _IN_DISCONNECT = {
 """What each of the two packets says in place of reasons that the other one alone may have."""
 
 
+class TickTime(msgspec.Struct, gc=False):
+    """The time of a tick; 0 until it has come. All reads between two ticks share that of the later one.
+
+    With the earlier one, a client would count as silent for as long as this process has stood still.
+    """
+
+    now_ms: int = 0
+
+
 class MqttConnection:
     """One client's connection.
 
@@ -130,7 +139,7 @@ class MqttConnection:
     _identifiers: what a kept session has stored, until the client is let in.
     _waiting: packets that wait: for Welcome, or for credit.
     _is_idle: the client is logged in, no packet waits, and none is incomplete.
-    _heard_ms, _partial_ms: when something last came, and since when a packet is incomplete; on the clock of Tick.
+    _heard:   the tick after the last read. _partial_ms: since when a packet is incomplete, on the clock of Tick.
     """
 
     def __init__(
@@ -158,7 +167,7 @@ class MqttConnection:
         self._waiting: deque[Packet | BrokenStream] = deque()
         self._resumed: list[tuple[int, str]] = []
         self._kept_s = 0
-        self._heard_ms = 0
+        self._heard: TickTime | None = None
         self._partial_ms: int | None = None
 
     @property
@@ -178,14 +187,14 @@ class MqttConnection:
 
     # From the client ----------------------------------------------------------------------------------------------
 
-    def received(self, data: bytes, now_us: int, now_ms: int = 0) -> bool:
+    def received(self, data: bytes, now_us: int, next_tick: TickTime | None = None) -> bool:
         """Take bytes that came from the client; return whether there may be something to `take`.
 
-        now_ms: on the clock of Tick; 0 before the first one.
+        next_tick: the keep-alive counts from it; without one, from the next call of `tick`.
         """
         link = self.link
         link.now_us = now_us
-        self._heard_ms = now_ms
+        self._heard = next_tick
         if link.is_over:
             return True
         plain = self._is_idle and self._plain.read(data, link.version)
@@ -444,12 +453,12 @@ class MqttConnection:
     def tick(self, now_ms: int) -> None:
         """End a connection that was silent for longer than it said, or does not end a packet; called once a
         second, unless `has_no_deadline` says that there is no need."""
-        if not self._heard_ms or self.is_behind:
-            self._heard_ms = now_ms
+        if self._heard is None or self.is_behind:
+            self._heard = TickTime(now_ms)
         if self._reader.pending and self._partial_ms is None:
             self._partial_ms = now_ms
         keep_alive = self._connect.keep_alive if self._connect is not None and self._is_in else 0
-        if keep_alive and now_ms - self._heard_ms > 1500 * keep_alive:
+        if keep_alive and now_ms - self._heard.now_ms > 1500 * keep_alive:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, f"silent for more than {keep_alive} s and a half of that")
         elif self._partial_ms is not None and now_ms - self._partial_ms > self._settings.partial_packet_ms:
             text = f"a packet was not complete within {self._settings.partial_packet_ms} ms"
@@ -457,9 +466,9 @@ class MqttConnection:
 
     def has_no_deadline(self, until_ms: int) -> bool:
         """Tell whether `tick` has nothing to do up to this time, as long as nothing but plain publications come."""
-        if not self._is_idle or self._connect is None:
+        if not self._is_idle or self._connect is None or self._heard is None:
             return False
-        return not self._connect.keep_alive or until_ms - self._heard_ms < 1500 * self._connect.keep_alive
+        return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive
 
     def farewell(self, next_sequence: int | None = None) -> list[ClientFrame]:
         """Return what is published as the client is gone: its will, unless it has said DISCONNECT. next_sequence: as in
