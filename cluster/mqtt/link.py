@@ -7,7 +7,7 @@ from typing import Protocol
 import msgspec
 
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, Properties
+from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, PingreqPacket, PingrespPacket, Properties
 from cluster.mqtt.reasons import Reason
 from cluster.wire.frames import ClientFrame
 
@@ -99,8 +99,14 @@ class Link:
         self._requests = 0
 
     def write(self, packet: Packet) -> bool:
-        """Have a packet written; return False if the client can't take one of this length."""
+        """Have a packet written; return False if the client can't take one of this length.
+
+        A reason string that makes it too long is left out [3.4.2-2, 3.9.2-1].
+        """
         data = encode(packet, self.version or 5)
+        if self.limit and len(data) > self.limit and not isinstance(packet, PingreqPacket | PingrespPacket):
+            properties = msgspec.structs.replace(packet.properties, reason_string=None)
+            data = encode(msgspec.structs.replace(packet, properties=properties), self.version or 5)
         if self.limit and len(data) > self.limit:
             return False
         self.to_client.append(data)

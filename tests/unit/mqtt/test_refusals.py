@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.mqtt.connection import _BYES, MqttConnection
 from cluster.mqtt.encoding import encode
@@ -17,6 +18,7 @@ from cluster.mqtt.packets import (
     Properties,
     PubackPacket,
     PublishPacket,
+    PubrecPacket,
     SubackPacket,
     SubscribePacket,
     TopicRequest,
@@ -182,3 +184,20 @@ def test_who_is_disabled_has_no_last_word() -> None:
         assert await boss.message() == ("a", b"last")
 
     in_cluster(body, users=users(disabled=False))
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        SubackPacket(1, (Reason.NOT_AUTHORIZED,)),
+        PubackPacket(1, Reason.NOT_AUTHORIZED),
+        PubrecPacket(1, Reason.NOT_AUTHORIZED),
+        DisconnectPacket(Reason.NOT_AUTHORIZED),
+    ],
+)
+def test_a_reason_string_that_the_client_cannot_take_is_left_out(answer: Packet) -> None:
+    link = connected(ConnectPacket(version=5, client_id="a", properties=Properties(maximum_packet_size=64))).link
+    short, long = (replace(answer, properties=link.explained("x" * size)) for size in (10, 64))
+    assert link.write(short)
+    assert link.write(long)
+    assert link.to_client == [encode(short, 5), encode(answer, 5)]
