@@ -74,7 +74,7 @@ class MqttSessions:
             return
         _update(state.sent, frame.sent)
         _update(state.received, frame.received)
-        if any(one is not None for one in frame.received.values()):
+        if any(one is not None and not one.is_acknowledged for one in frame.received.values()):
             connection.publishes_after = self._journal.present
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))

@@ -43,7 +43,7 @@ from cluster.wire.frames import (
     PublishAgain,
     Unpublish,
 )
-from cluster.wire.mqtt_state import DetachedPublication
+from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
 
 _encode = msgspec.msgpack.Encoder().encode
 _length = struct.Struct("<I").pack
@@ -64,7 +64,8 @@ class _Unanswered(msgspec.Struct, gc=False):
     """A publication that is not acknowledged.
 
     clearing: the request that must be done as well before the client gets its answer; 0 for none.
-    refused:  it was not passed on, so its sequence is 0: it waits only for the answers before its own.
+    sequence: 0 if it was not passed on: it waits only for the answers before its own.
+    refused:  its topic is the broker's own.
     """
 
     sequence: int
@@ -139,11 +140,7 @@ class Publishing:
         data = self._packed[1]
         receipts = self.receipts if packet.qos == 2 else None
         if receipts is not None and (earlier := receipts.find(packet)) is not None:
-            self.flush()
-            self._repeating = self._link.new_request(), packet.packet_id
-            again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
-            self._link.to_broker.append(PublishAgain(self._repeating[0], again))
-            self._count(packet)
+            self._repeat(packet, data, earlier, receipts)
             return True
         if not self._has_credit(len(data)):
             if self._link.direct is not None:
@@ -152,6 +149,7 @@ class Publishing:
         self._packed = None
         if receipts is not None:
             receipts.add(packet, self._next)
+            receipts.await_acknowledgement(packet)
         clearing = 0
         valid_ms, key = _validity(packet)
         if packet.retain and not packet.payload:
@@ -176,6 +174,19 @@ class Publishing:
         self._underway_bytes += len(data)
         self._count(packet)
         return True
+
+    def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
+        """Publish a QoS 2 message of an earlier connection again; only answer it if it is known to have arrived."""
+        self._count(packet)
+        if earlier.is_acknowledged:
+            self._unanswered.append(_Unanswered(0, 0, packet.packet_id, packet.qos))
+            self._answer()
+            return
+        self.flush()
+        self._repeating = self._link.new_request(), packet.packet_id
+        again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
+        self._link.to_broker.append(PublishAgain(self._repeating[0], again))
+        receipts.await_acknowledgement(packet)
 
     def publish_directly(self, packet: PublishPacket) -> bool:
         """Publish an ordinary reading by the direct path; return False if nothing was done, and it needs `publish`."""
@@ -306,6 +317,8 @@ class Publishing:
         self._link.write(PubrecPacket(packet_id, reason, self._link.explained(text)))
         if packet_id not in self._to_be_released:
             return  # the client has sent PUBREL without waiting for this
+        if self.receipts is not None and reason == Reason.SUCCESS:
+            self.receipts.acknowledged(packet_id)
         if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
             self._to_be_released[packet_id] = True
             return

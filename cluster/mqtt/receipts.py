@@ -3,6 +3,8 @@
 Before a message is passed on, its packet identifier is stored with the instance and sequence of its publication.
 If it comes again on a later connection, nobody knows how far the first copy has got: a crash may have lost it. So it is
 published again under the same instance and sequence, and the cluster leaves out the double, as it does for the SDK.
+A retained double would still replace a newer value of its topic. So the acknowledgement of a retained message is stored
+too, and from then on a repetition is only answered.
 
 PUBCOMP is written when the packet identifier is gone from the disk, since the client may use it again after that.
 """
@@ -11,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from zlib import crc32
+
+import msgspec
 
 from cluster.mqtt.link import Link
 from cluster.mqtt.packets import PubcompPacket, PublishPacket
@@ -25,6 +29,7 @@ class Receipts:
     """The stored packet identifiers. instance: of the present connection.
 
     _releasing: by request, the packet identifier whose PUBCOMP waits for it.
+    _retained:  packet identifiers of retained messages whose acknowledgement is to be stored.
     """
 
     def __init__(self, link: Link, instance: int, received: Mapping[int, ReceivedMessage]) -> None:
@@ -32,6 +37,7 @@ class Receipts:
         self._instance = instance
         self._received = dict(received)
         self._releasing: dict[int, int] = {}
+        self._retained: set[int] = set()
 
     def find(self, packet: PublishPacket) -> ReceivedMessage | None:
         """Return how a message was published before; None if it is new.
@@ -48,9 +54,23 @@ class Receipts:
         received = self._received[packet.packet_id] = ReceivedMessage(self._instance, sequence, _checksum(packet))
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
+    def await_acknowledgement(self, packet: PublishPacket) -> None:
+        """Take note that a message with a stored identifier is passed on, for the first time or again."""
+        if packet.retain:
+            self._retained.add(packet.packet_id)
+
+    def acknowledged(self, packet_id: int) -> None:
+        """Have the acknowledgement of a message stored, if the message is retained."""
+        if packet_id in self._retained:
+            self._retained.remove(packet_id)
+            received = msgspec.structs.replace(self._received[packet_id], is_acknowledged=True)
+            self._received[packet_id] = received
+            self._link.to_broker.append(KeepIdentifiers(0, received={packet_id: received}))
+
     def remove(self, packet_id: int, request: int = 0) -> None:
         """Forget a packet identifier. request: as in KeepIdentifiers."""
         self._received.pop(packet_id, None)
+        self._retained.discard(packet_id)
         self._link.to_broker.append(KeepIdentifiers(request, received={packet_id: None}))
 
     def release(self, packet_id: int) -> None:

@@ -17,15 +17,17 @@ class SentMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     due: int
 
 
-class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """A PUBLISH of QoS 2 that came from the client, whose PUBREL has not come.
 
     instance, sequence: under which it was published. checksum: of topic and payload.
+    is_acknowledged:    the cluster has acknowledged it. Noted only for a retained one.
     """
 
     instance: int
     sequence: int
     checksum: int
+    is_acknowledged: bool = False
 
 
 class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):

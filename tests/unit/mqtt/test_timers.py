@@ -155,3 +155,21 @@ def test_the_figures_are_those_of_the_whole_cluster(world):
     assert "$SYS/broker/version" not in changed
     assert crowd.messages() == [("where/value > 3/$SYS/broker/clients/connected", "4")]
     assert everything.messages() == [("air/1", "1")]
+
+
+@pytest.mark.parametrize("payload", [b"old", b""])
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_repeated_retained_message_leaves_a_newer_one_alone(world, payload, crashes):
+    first = lamp(world, 600)
+    first.say(PublishPacket("t", payload, 2, True, packet_id=1))
+    if crashes:
+        world.crash(first.socket[0])
+    else:
+        first.drop()
+    world.wait(20)
+    Scripted(world, "other").say(PublishPacket("t", b"new", retain=True))
+    again = lamp(world, 600, slot=0)
+    again.say(PublishPacket("t", payload, 2, True, True, 1))
+    again.say(packets.PubrelPacket(1))
+    assert again.came[1:] == [packets.PubrecPacket(1), packets.PubcompPacket(1)]
+    assert Scripted(world, "late", 0, "t").messages() == [("t", "new")]
