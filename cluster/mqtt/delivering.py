@@ -26,10 +26,12 @@ from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
-from cluster.wire.results import SHARED_ATTRIBUTE, take_facts
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
 
 RECEIVE_WINDOW = 1000
 """Notifications that may wait here for the client."""
+
+_SHARED_RULE = PUBLISHER_PREFIX + SHARED_PREFIX
 
 _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None])
 
@@ -113,7 +115,10 @@ class Delivering:
             return {}  # a client of the SDK must not pass for the broker
         by_number = self._subscribing.by_number
         if facts is not None and numbers[0] in by_number:
-            topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, topic if publisher else "")
+            # The publisher of a shared rule's result is the rule, whose name is no topic of a reading.
+            is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
+            of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
+            topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
         expires_s = content.expires_s
         if expires_s is not None:

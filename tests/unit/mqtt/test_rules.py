@@ -105,3 +105,22 @@ def test_what_is_refused_says_why():
             assert why in answer.properties.reason_string.removeprefix(text)
 
     in_cluster(body)
+
+
+@pytest.mark.parametrize(
+    ("text", "topic"),
+    [
+        ("#?* then show sum(x) as n", "report"),
+        ("air/+?* then show sum(x) as n per topic", "air/report"),
+        ("#?* then when x > 0 per topic", "air/28"),
+    ],
+)
+def test_a_shared_rule_has_the_topics_of_an_unshared_one(text, topic):
+    async def body(_, one, other):
+        own, shared = await Device().connect(one, "own"), await Device().connect(other, "shared")
+        await own.subscribe(text)
+        await shared.subscribe(f"{text} shared")
+        await publish(one, b'{"x": 1}')
+        assert (await own.message())[0] == (await shared.message())[0] == topic
+
+    in_cluster(body)
