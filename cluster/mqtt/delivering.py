@@ -120,15 +120,17 @@ class Delivering:
             of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
             topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
-        expires_s = content.expires_s
-        if expires_s is not None:
-            expires_s -= max(self._link.now_us - time_us, 0) // 1_000_000
-            if expires_s <= 0:
-                return {}
         # What was published since the subscription was open is given too, if it came before all that was there.
         retained = mark & GIVEN > 0 and any(
             not held.since_us or time_us <= held.since_us for held in map(by_number.get, numbers) if held is not None
         )
+        expires_s = content.expires_s
+        if expires_s is not None:
+            waited_s = max(self._link.now_us - time_us, 0) // 1_000_000
+            expires_s -= waited_s
+            # Only a message that has waited expires [3.3.2-5]: one with the interval 0 reaches those who are there.
+            if expires_s <= 0 and (waited_s or retained):
+                return {}
         packets = {}
         for name, matching in self._copies(publisher, topic, numbers).items():
             qos = min(content.qos, max(held.options.qos for held in matching))

@@ -173,3 +173,16 @@ def test_a_repeated_retained_message_leaves_a_newer_one_alone(world, payload, cr
     again.say(packets.PubrelPacket(1))
     assert again.came[1:] == [packets.PubrecPacket(1), packets.PubcompPacket(1)]
     assert Scripted(world, "late", 0, "t").messages() == [("t", "new")]
+
+
+@pytest.mark.parametrize("retain", [False, True])
+def test_a_message_that_expires_at_once_reaches_only_those_who_are_there(world, retain):
+    present, away = Scripted(world, "present", 0, "t"), lamp(world, 600)
+    away.say(packets.SubscribePacket(1, (TopicRequest("t", 0),)))
+    away.drop()
+    present.say(PublishPacket("t", b"now", retain=retain, properties=Properties(message_expiry_interval=0)))
+    assert present.came[-1].properties.message_expiry_interval == 0
+    assert present.messages() == [("t", "now")]
+    assert Scripted(world, "late", 0, "t").messages() == []
+    world.wait(2)
+    assert lamp(world, 600).messages() == []
