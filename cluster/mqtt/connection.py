@@ -229,7 +229,11 @@ class MqttConnection:
                 if isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
                         break
-                elif isinstance(packet, SubscribePacket | UnsubscribePacket) and self._subscribing.is_full:
+                elif isinstance(packet, SubscribePacket):
+                    self._publishing.flush()
+                    if not self._subscribing.subscribe(packet):
+                        break
+                elif isinstance(packet, UnsubscribePacket) and self._subscribing.is_full:
                     break
                 else:
                     self._publishing.flush()
@@ -263,8 +267,6 @@ class MqttConnection:
             self._exchanges.answered(PacketType.PUBREC, packet.packet_id, packet.reason)
         elif isinstance(packet, PubrelPacket):
             self._publishing.release(packet.packet_id)
-        elif isinstance(packet, SubscribePacket):
-            self._subscribing.subscribe(packet)
         elif isinstance(packet, UnsubscribePacket):
             self._subscribing.unsubscribe(packet)
         elif isinstance(packet, PingreqPacket):

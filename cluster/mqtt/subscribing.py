@@ -45,6 +45,8 @@ _REASONS = {
 """Code of Refused -> reason in SUBACK."""
 _NOT_PERMITTED = "never true: this user receives"
 """How the reason begins if the permission rules a filter out; the code is that of any other bad filter."""
+_AT_LIMIT = "subscriptions are open"
+"""How the reason ends if the client may have no more subscriptions; too many shared rules have the same code."""
 
 
 _CARRIED = " or not true and mqtt == "
@@ -53,6 +55,8 @@ _CARRIED = " or not true and mqtt == "
 
 UNANSWERED = 100
 """Requests to the connection point; beyond them, the client's next packet waits."""
+PORTION = 100
+"""Topic filters of one SUBSCRIBE that are read in one go, in about 3 ms. The others wait like a next packet."""
 
 
 class Held(msgspec.Struct, eq=False):
@@ -93,13 +97,17 @@ class _Carried(msgspec.Struct, array_like=True):
 
 
 class _Answer(msgspec.Struct, eq=False):
-    """A SUBACK or UNSUBACK that waits: reasons by place, and how many of them are missing."""
+    """A SUBACK or UNSUBACK that waits: reasons by place, and how many of them are missing.
+
+    is_at_limit: one subscription was too many, so the packet's further new ones are refused without being read.
+    """
 
     packet_id: int
     reasons: list[Reason]
     missing: int = 0
     is_closing: bool = False
     explanation: str = ""
+    is_at_limit: bool = False
 
 
 class Subscribing:
@@ -109,6 +117,7 @@ class Subscribing:
     by_number: all that notifications may name. by_text: the present ones.
     _seconds:  by text, the number of the second subscription, which fetches what is retained.
     _asked:    by request, the answer that waits for it, the place in it, and the subscription that is to be opened.
+    _unfinished: the answer to a SUBSCRIBE that is read in part; the rest counts as one missing reason.
     """
 
     def __init__(self, link: Link, settings: Settings) -> None:
@@ -121,6 +130,7 @@ class Subscribing:
         self._asked: dict[int, tuple[_Answer, int, Held | None]] = {}
         self._seconds: dict[str, int] = {}
         self._closing: dict[int, int] = {}
+        self._unfinished: _Answer | None = None
 
     @property
     def is_full(self) -> bool:
@@ -131,32 +141,57 @@ class Subscribing:
         """Return the subscriptions to the broker's own figures."""
         return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
 
-    def subscribe(self, packet: SubscribePacket) -> None:
-        """Open subscriptions. Raises ViolationError for a topic filter that breaks MQTT's rules."""
+    def subscribe(self, packet: SubscribePacket) -> bool:
+        """Open subscriptions; return False if some have to wait, and the same packet is to be passed again.
+
+        Raises ViolationError for a topic filter that breaks MQTT's rules.
+        """
+        if self.is_full:
+            return False
         where = tuple(one for one in packet.properties.user_property if one[0] == WHERE_PROPERTY)
         count, limit = len(packet.requests), self._settings.packet_bytes
         if count * sum(len(name) + len(value.encode()) for name, value in where) > limit:
             # Each topic filter gets a copy of them, so one packet could take gigabytes.
             explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
             self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
-            return
+            return True
+        answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
+        while len(answer.reasons) < count:
+            if len(self._asked) + len(self._closing) > UNANSWERED:
+                return False
+            self._open_portion(answer, packet, where)
+        self._unfinished = None
+        answer.missing -= 1
+        self._write(answer)
+        return True
+
+    def _open_portion(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
+        """Open the next subscriptions of a packet; none of them if one breaks MQTT's rules."""
+        portion = packet.requests[len(answer.reasons) : len(answer.reasons) + PORTION]
         properties = Properties(user_property=where)
-        read: list[TopicSubscription | FilterError] = []
-        for one in packet.requests:
+        read: list[TopicSubscription | FilterError | None] = []
+        for one in portion:
             try:
-                read.append(read_subscription(one.topic_filter, properties, where=self._settings.where))
+                text = one.topic_filter
+                has_room = not answer.is_at_limit or text in self.by_text
+                read.append(read_subscription(text, properties, where=self._settings.where) if has_room else None)
             except FilterError as error:
                 read.append(error)
-        answer = _Answer(packet.packet_id, [])
         identifiers = packet.properties.subscription_identifier
-        for options, asked in zip(packet.requests, read, strict=True):
+        for options, asked in zip(portion, read, strict=True):
+            if asked is None:
+                answer.reasons.append(Reason.QUOTA_EXCEEDED)
+                continue
+            missing = answer.missing
             answer.reasons.append(Reason(options.qos))
             if isinstance(asked, FilterError):
                 answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
                 answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
             else:
                 self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
-        self._write(answer)
+            if answer.missing == missing and len(packet.requests) > PORTION:
+                # Only requests wait for the client's turn, so a text that needs none gets one that does nothing.
+                self._close(self._new_number(is_second=True))
 
     def _open(self, answer: _Answer, asked: TopicSubscription, carried: _Carried) -> None:
         """Open a subscription, or update the one with this text."""
@@ -271,6 +306,8 @@ class Subscribing:
             else:
                 self.by_text[text] = self.by_number[held.number] = former
         answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
+        if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not held.number % 2:
+            answer.is_at_limit = True
         if frame.reason.startswith(_NOT_PERMITTED):
             answer.reasons[place] = Reason.NOT_AUTHORIZED
         answer.explanation = answer.explanation or f"{held.asked.text}: {frame.reason}"
