@@ -30,7 +30,10 @@ IDENTIFIERS = 65_535
 STORED = 4096
 """Packet identifiers of a kept session beyond which those of complete exchanges are not stored."""
 CHANGES_PER_FRAME = 64
+ALIAS_BYTES = 1 << 20
+"""Memory for the topics that have an alias at one client, some 8,000 usual ones; others are always written out."""
 
+_ALIAS_OVERHEAD_BYTES = 100
 _COMPLETE = 0
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
@@ -65,6 +68,7 @@ class Exchanges:
         self.aliases_max = 0
         self.is_kept = self.is_held = False
         self._aliases: dict[str, int] = {}
+        self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = {}
         self._underway: dict[int, _OpenNotification] = {}
         self._earlier: dict[int, dict[int, int]] = {}
@@ -149,7 +153,7 @@ class Exchanges:
         link = self._link
         alias = self._aliases.get(packet.topic)
         known = alias is not None
-        if alias is None and len(self._aliases) < self.aliases_max:
+        if alias is None and len(self._aliases) < self.aliases_max and self._alias_bytes < ALIAS_BYTES:
             alias = len(self._aliases) + 1
         if alias is not None:
             properties = msgspec.structs.replace(packet.properties, topic_alias=alias)
@@ -162,6 +166,7 @@ class Exchanges:
             return False
         if alias is not None and not known:
             self._aliases[packet.topic] = alias
+            self._alias_bytes += len(packet.topic.encode()) + _ALIAS_OVERHEAD_BYTES
         self._write_in_order(data)
         return True
 

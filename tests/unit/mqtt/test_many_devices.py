@@ -26,6 +26,7 @@ from cluster.messages import (
 from cluster.mqtt import subscribing
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
+from cluster.mqtt.link import Link
 from cluster.mqtt.packets import (
     ConnectPacket,
     Properties,
@@ -245,3 +246,15 @@ def test_a_long_subscribe_is_read_in_portions(text, reasons, read_most, monkeypa
     assert [answer.reasons for answer in fleet.got(1, SubackPacket)] == [(0,), (*reasons, 1)]
     assert read.call_count <= read_most
     assert len(fleet.got(1)) == 1
+
+
+def test_the_topics_with_an_alias_are_bounded():
+    link = Link()
+    exchanges = Exchanges(link)
+    link.version, exchanges.aliases_max = 5, 65_535
+    topics = [f"{number:060000}" for number in range(30)] * 2
+    for topic in topics:
+        exchanges.write(PublishPacket(topic, b"1"))
+    got = PacketReader(1 << 20, version=5, topic_aliases=65_535).feed(b"".join(link.to_client))
+    assert [packet.topic for packet in got] == topics
+    assert [packet.properties.topic_alias for packet in got] == [*range(1, 19), *[None] * 12] * 2
