@@ -11,6 +11,8 @@ know nothing of users. From the moment at which a permission changes:
 Normal forms that come from disk, or from another connection point with a session, were made under a permission that may
 have changed since. They are worked out anew, behind a guard, unless there never were any users.
 
+Each role has its own groups of shared subscriptions. With another role they change their groups, in step 2.
+
 A session that is durable stays when its user is disabled, and ends when the user is removed.
 """
 
@@ -28,6 +30,7 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.guard import CLOCKS_US, Guard
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.shared_groups import follow_role, group_member
 from cluster.errors import FilterError
 from cluster.folding.subscription import is_shared, read_subscription
 from cluster.language import encode_normal
@@ -98,6 +101,9 @@ class ReceivePermissions:
             return  # the session is new
         if former is not None and former.receives == permission.receives:
             self._folds.see_permission(session)
+            if former.role != permission.role and subscriptions.shared_any:
+                subscriptions.outdated.update(number for number, held in subscriptions.held.items() if held.member)
+                self._waiting.append(session)
             return
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
         session.outbox.sift(None if guard is None else guard.admitted)
@@ -172,7 +178,19 @@ class ReceivePermissions:
         else:
             form = with_names.filed_form(session.permission, self.limits)
         self._await(session, self._changes.renew(session, number, form))
+        if held.member is not None:
+            self._renew_group(session, number)
         return len(spelling) + len(form)
+
+    def _renew_group(self, session: Session, number: int) -> None:
+        """Move a shared subscription to the group of its user's present role, unless it is there."""
+        follow_role(session, number)
+        held = session.subscriptions.held[number]
+        if held.member != group_member(session, number):
+            change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+            session.subscriptions.held[number] = change
+            self._changes.send(session.access_point, [change])
+            self._await(session, change.change)
 
     def _renewed_form(self, session: Session, spelling: str, former: bytes) -> bytes:
         """Return the normal form under the present permission.

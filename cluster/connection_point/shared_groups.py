@@ -14,22 +14,44 @@ import numpy as np
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.records import Session
 from cluster.messages import GroupMember
+from cluster.mqtt.subscribing import carried_text
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.frames import SHARED_POLICY
 from cluster.wire.results import NAME_ATTRIBUTE
 
 REMEMBERED = 50_000
 """Notifications of shared subscriptions that are recognised if they come again; about 250 bytes each."""
+NAME_LENGTH = 1024
+"""The longest name of a group that is kept in a stored policy."""
 
 
 def split_policy(asked: str, role: str) -> tuple[str, str]:
     """Return the policy of a subscription's queue, and the policy that is stored with the subscription.
 
     The role is part of a group's name. Otherwise any user could join a group and take its publications away.
+    The stored policy is `shared(DIGEST) NAME`: the digest of role and name, and the name for `follow_role`.
     """
     if not asked.startswith(SHARED_POLICY):
         return asked, asked
-    return "drop_oldest", f"{SHARED_POLICY}{_digest(f'{role} {asked}'):016x})"
+    group, name = f"{SHARED_POLICY}{_digest(f'{role} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
+    return "drop_oldest", f"{group} {name}" if len(name) <= NAME_LENGTH else group
+
+
+def follow_role(session: Session, number: int) -> None:
+    """Store an open shared subscription under the group of its user's present role; the matchers are not told.
+
+    A policy has no name if that is too long, or an earlier release has stored it. A kept session has it in its filter.
+    """
+    asked, durable = session.subscriptions.asked, session.durable
+    held = asked[number] if durable is None else durable.subscriptions[number]
+    name = held.policy.partition(" ")[2] or carried_text(held.filter)
+    _, policy = split_policy(f"{SHARED_POLICY}{name})", session.permission.role)
+    if not name or _group(policy) == _group(held.policy):
+        return
+    if number in asked:
+        asked[number] = asked[number]._replace(policy=policy)
+    if durable is not None:
+        durable.hold(number, durable.subscriptions[number]._replace(policy=policy))
 
 
 def group_member(session: Session, number: int) -> GroupMember | None:
@@ -39,7 +61,11 @@ def group_member(session: Session, number: int) -> GroupMember | None:
         return None
     session.subscriptions.shared_any = True
     result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
-    return GroupMember(_digest(held.policy), _digest(session.client_id), session.connection is not None, result_filter)
+    return GroupMember(_group(held.policy), _digest(session.client_id), session.connection is not None, result_filter)
+
+
+def _group(stored_policy: str) -> int:
+    return _digest(stored_policy.partition(" ")[0])
 
 
 def _digest(text: str) -> int:

@@ -317,11 +317,10 @@ class Subscribing:
     def resume(self, number: int, text: str) -> None:
         """Take up a subscription of a kept session. text: its filter, as it was asked for."""
         self._next = max(self._next, number + 1)
-        _, found, rest = text.rpartition(_CARRIED)
-        if not found:
+        carried = _carried_in(text)
+        if carried is None:
             return  # opened by the SDK under the same client id
-        with suppress(FilterError, ViolationError, ValueError, msgspec.DecodeError):
-            carried = _decode(b64decode(rest[1:].partition('"')[0]))
+        with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
             asked = read_subscription(carried.options.topic_filter, properties, where=self._settings.where)
             held = self.by_number[number] = Held(number, asked, carried.options, carried.identifier, is_open=True)
@@ -344,6 +343,20 @@ class Subscribing:
             return
         packet = UnsubackPacket if answer.is_closing else SubackPacket
         self._link.write(packet(answer.packet_id, tuple(answer.reasons), self._link.explained(answer.explanation)))
+
+
+def carried_text(filter: str) -> str:
+    """Return the client's own text of a kept session's subscription, from its stored filter; "" if it has none."""
+    carried = _carried_in(filter)
+    return "" if carried is None else carried.options.topic_filter
+
+
+def _carried_in(filter: str) -> _Carried | None:
+    _, found, rest = filter.rpartition(_CARRIED)
+    try:
+        return _decode(b64decode(rest[1:].partition('"')[0])) if found else None
+    except (ValueError, msgspec.DecodeError):
+        return None
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -118,3 +118,30 @@ def test_the_result_of_a_condition_goes_to_a_member_that_asks_for_it(where):
             assert json.loads((await alarms.message())[1])["key"] == number
 
     in_cluster(body)
+
+
+@pytest.mark.parametrize("receive", ["all", "topic != 'secret'"])
+@pytest.mark.parametrize("session", ["clean", "kept", "stored without a name"])
+def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch):
+    secrets = [str(stored_secret("made"))]
+
+    def users(role):
+        return {
+            "roles": {"a": {"publish": "all", "receive": "all"}, "b": {"receive": receive}},
+            "users": {name: {"role": own, "secrets": secrets} for name, own in (("x", "a"), ("y", role), ("z", "b"))},
+        }
+
+    async def body(cluster, one, other):
+        devices = [await member(one, "m", "$share/g/air/#", username=name, password=b"made") for name in "xz"]
+        if session == "stored without a name":
+            monkeypatch.setattr("cluster.connection_point.shared_groups.NAME_LENGTH", 0)
+        kept = Properties() if session == "clean" else HOUR
+        devices.append(await member(other, "m", "$share/g/air/#", username="y", password=b"made", properties=kept))
+        x, z, y = await shares(one, devices, username="x", password=b"made")
+        assert sorted(x + y) == z == list(range(100))
+        await cluster.change_users(users("b"))
+        x, z, y = await shares(one, devices, username="x", password=b"made")
+        assert x == sorted(y + z) == list(range(100))
+        assert y
+
+    in_cluster(body, users=users("a"))
