@@ -279,3 +279,15 @@ def test_the_ledger_knows_what_has_moved_and_how_long_it_took() -> None:
     assert durations["kittiwake_recovery_seconds", "all"] == (1, 1.0)
     results = [series for series in series_of(COORDINATOR, 0, ledger.counters, state) if series.labels == ("merged",)]
     assert [series.value for series in results] == [0], "a counter begins at 0, not with its first event"
+
+
+def test_ages_are_counted_like_single_values() -> None:
+    rng = random.Random(1)
+    for _ in range(500):
+        bounds = sorted(rng.sample(range(20), rng.randint(1, 6)))
+        times = sorted(rng.choices(range(30), k=rng.randrange(12)))
+        together, singly = Histogram(bounds), Histogram(bounds)
+        together.add_ages(times, 25)
+        for one in times:
+            singly.add(max(25 - one, 0))
+        assert together.state == singly.state

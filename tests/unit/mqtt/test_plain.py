@@ -1,0 +1,169 @@
+"""The paths for plain readings give what the general ones give, also in recoveries and view changes."""
+
+from __future__ import annotations
+
+import random
+
+import msgspec
+import pytest
+
+from cluster.messages import COORDINATOR_PEER, EXIT_POINT, MATCHER, Died, OperatorRequest, Peer, Tick
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.exchanges import Exchanges
+from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.payloads import PayloadReader, PayloadRule
+from cluster.mqtt.plain_reading import PlainReader
+from cluster.mqtt.publishing import Publishing
+from cluster.mqtt.reader import KnownTopics, PacketReader
+from cluster.wire.columns import UINT32, UINT64, pack
+from cluster.wire.content import payload_attributes
+from cluster.wire.frames import Notify
+from tests.unit.mqtt.test_many_devices import Fleet
+from tests.unit.mqtt.test_refusals import connected, welcome
+
+TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/broker/x", "a/" + "x" * 254]
+
+
+@pytest.mark.parametrize("version", [4, 5])
+@pytest.mark.parametrize("settings", [Settings(), Settings(string_bytes=600, attributes=2), Settings(frame_bytes=4096)])
+def test_a_plain_packet_is_read_like_any_other(version, settings):
+    rng, topics, taken = random.Random(version), KnownTopics(), 0
+    payloads = PayloadReader((PayloadRule("a/{room}"),), settings.attributes, settings.string_bytes)
+    plain, general = PlainReader(settings, topics, payloads), Publishing(Link(), settings, payloads)
+    login = encode(ConnectPacket(version=version, client_id="a"), version)
+    for _ in range(4000):
+        text = rng.choice("xñ").encode() * (rng.choice([0, 105, 1000, 2030]) + rng.randrange(20))
+        payload = rng.choice([b"", b"21.5", b"\xff", b'{"a": {"b": 1}, "topic": 2}', text, b'{"t": "%s"}' % text])
+        qos, retain = rng.choice([0, 0, 1, 1, 2]), rng.random() < 0.1
+        properties = Properties(content_type="t" if rng.random() < 0.1 else None)
+        packet = PublishPacket(
+            rng.choice(TOPICS), payload, qos, retain, False, rng.choice([1, 256, 65_535]), properties
+        )
+        data = encode(packet, version)
+        for _ in range(rng.choice([0, 0, 1, 2])):
+            at, byte = rng.randrange(12), bytes([rng.choice([0, 1, 128, rng.randrange(256)])])
+            data = rng.choice([data[:at] + byte + data[at + 1 :], data[:at] + byte + data[at:], data[:-at], data * 2])
+        found = plain.read(data, version)
+        reader = PacketReader(settings.packet_bytes, topics=topics)
+        _, *packets = reader.feed(login + data)
+        if found is not None:
+            taken += 1
+            (packet,) = packets
+            assert found == (general._pack(packet), packet.packet_id)
+            assert (packet.retain, packet.qos, reader.pending) == (False, packet.packet_id > 0, 0)
+    assert taken > 300
+
+
+def notify(rng, sizes):
+    """Return notifications with payloads of these sizes, for subscriptions of which the last one is not open."""
+    publications = [
+        msgspec.msgpack.encode(
+            payload_attributes(
+                rng.choice([b"x"] * 9 + [b"\xff"]) * size,
+                rng.choice([0, 0, 0, 1, 2]),
+                rng.random() < 0.3,
+                rng.choice([65_536] * 9 + [100]),
+            )
+            | {"n": 2, "topic": rng.choice([*TOPICS, *["a/b"] * 10, "a/#", "a/\n", "", 7])}
+        )
+        for size in sizes
+    ]
+    hits = [rng.sample(range(0, 14, 2), rng.choice([1, 1, 1, 2])) for _ in sizes]
+    return Notify(
+        [(rng.choice(["a", "other"]), 1, 1)],
+        bytes(4 * len(sizes)),
+        pack(UINT64, range(len(sizes))),
+        pack(UINT32, map(len, publications)),
+        pack(UINT32, map(len, hits)),
+        pack(UINT32, [number for own in hits for number in own]),
+        b"".join(publications),
+    )
+
+
+@pytest.mark.parametrize(("version", "limit"), [(4, None), (5, None), (5, 129), (5, 131), (5, 16_380)])
+def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
+    def written():
+        rng = random.Random(1)
+        connection = connected(
+            ConnectPacket(version=version, client_id="a", properties=Properties(maximum_packet_size=limit))
+        )
+        connection.told(welcome())
+        for place, text in enumerate(["#", "a/#", "a/+/c/#", "a/b", "where/n > 1/a/+", "$share/g/a/#"]):
+            request = TopicRequest(text, place % 2, place == 3, place < 2)
+            identifier = Properties(subscription_identifier=(200,) * (place % 3 == 1))
+            connection.received(encode(SubscribePacket(1, (request,), identifier), version), 1)
+        for size in [0, 1, *range(100, 130), *range(16_355, 16_385)]:
+            for count in (1, 2, 12):
+                connection.told(notify(rng, [size] * count))
+                yield connection.take()
+
+    plain = list(written())
+    monkeypatch.setattr(Exchanges, "takes_plain", False)
+    assert sum(bool(data) for _, data in plain) > 30
+    for one, general in zip(plain, written(), strict=True):
+        assert one == general
+
+
+def test_tokens_that_nobody_waits_for_return_with_the_tick():
+    fleet = Fleet(3)
+
+    def in_flight_after(*qualities):
+        fleet.send({number: PublishPacket("t", b"1", qos, packet_id=qos) for number, qos in enumerate(qualities, 1)})
+        fleet.settle()
+        return fleet.gauges()["in_flight"]
+
+    assert in_flight_after(0, 0, 0) == 0  # the first reading of a device takes the general path
+    assert in_flight_after(0, 0, 1) == 0
+    assert in_flight_after(0, 0, 0) == 3
+    assert len(fleet.got(0)) == 9
+    fleet.wait(50)
+    assert fleet.gauges()["in_flight"] == 0
+
+
+def tick_all(fleet):
+    fleet.now_ms += 50
+    for peer in (COORDINATOR_PEER, *fleet.assembly.roles):
+        fleet.assembly.feed(peer, Tick(fleet.now_ms))
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize(
+    "change", [Peer(MATCHER, 0), Peer(EXIT_POINT, 0), "matchers", "exit_points", "access_points"], ids=str
+)
+def test_batches_of_devices_arrive_once_and_in_order_while_the_cluster_changes(change, seed):
+    rng, fleet = random.Random(seed), Fleet(24, properties=Properties(session_expiry_interval=seed % 2 * 60))
+    assembly, sent = fleet.assembly, {number: [] for number in range(1, 25)}
+    fleet.send({1: SubscribePacket(1, (TopicRequest("2", 0),))})
+    fleet.settle()
+    sizes = set()
+    for turn in range(1, 90):
+        batch = {
+            number: PublishPacket(str(number), b"%d" % turn, int(rng.random() < 0.07), packet_id=turn)
+            for number in rng.sample(sorted(sent), 5)
+        }
+        fleet.send(batch)
+        for number, packet in batch.items():
+            sent[number].append(packet)
+        for _ in range(rng.randrange(25)):
+            fleet.step()
+        if turn in (25, 60) and isinstance(change, str):
+            assembly.request(OperatorRequest("scale", msgspec.json.encode({change: 2 if turn == 25 else 1})))
+        elif turn in (25, 60):
+            died = Died(change, assembly.incarnations[change], "killed")
+            assembly.crash(change)
+            assembly.feed(COORDINATOR_PEER, died)
+        if rng.random() < 0.6:
+            tick_all(fleet)
+        sizes.add(len(assembly.roles))
+    for _ in range(100):
+        tick_all(fleet)
+        fleet.settle()
+    got = fleet.got(0)
+    for number, packets in sent.items():
+        assert [one.payload for one in got if one.topic == str(number)] == [one.payload for one in packets]
+        assert fleet.got(number, PubackPacket) == [PubackPacket(one.packet_id) for one in packets if one.qos]
+    assert [one.payload for one in fleet.got(1)] == [one.payload for one in sent[2]]
+    assert fleet.gauges()["unacknowledged_bytes"] == fleet.gauges()["in_flight"] == 0
+    if isinstance(change, str):
+        assert len(assembly.roles) == max(sizes) - 1
