@@ -64,8 +64,10 @@ def read_binary(data: bytes, at: int, stop: int) -> tuple[bytes, int]:
 
 def read_string(data: bytes, at: int, stop: int) -> tuple[str, int]:
     """Read a string that has its length in front."""
-    value, at = read_binary(data, at, stop)
-    return text_of(value), at
+    begin = at + 2  # as `read_binary`, without its calls: a SUBSCRIBE may have 100,000 strings
+    if begin > stop or (end := begin + (data[at] << 8 | data[at + 1])) > stop:
+        raise malformed("a packet ends within a field")
+    return text_of(data[begin:end]), end
 
 
 def read_pair(data: bytes, at: int, stop: int) -> tuple[tuple[str, str], int]:
@@ -81,7 +83,7 @@ def text_of(value: bytes) -> str:
         text = value.decode()
     except UnicodeDecodeError:
         raise malformed("a string is not valid UTF-8") from None
-    if _FORBIDDEN.search(text):
+    if not text.isprintable() and _FORBIDDEN.search(text):
         raise malformed("a string holds a control character, or a code point that is no character")
     return text
 

@@ -144,7 +144,7 @@ class PubcompPacket(msgspec.Struct, frozen=True):
     properties: Properties = NO_PROPERTIES
 
 
-class TopicRequest(msgspec.Struct, frozen=True):
+class TopicRequest(msgspec.Struct, frozen=True, gc=False):
     """One topic filter of a SUBSCRIBE; before MQTT 5 it has `qos` alone.
 
     retain_handling: 0 sends retained messages, 1 sends them if the subscription is new, 2 sends none.
