@@ -34,8 +34,11 @@ def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -
 
 
 def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
-    """Return the topic of a result. topic: of its reading, "" without one; then `what` takes the wildcards' place."""
-    if topic and topic_matches(topic_filter, topic):
+    """Return the topic of a result. topic: of its reading, "" without one; then `what` takes the wildcards' place.
+
+    A reading that is let through keeps its topic, so it is not delivered if the topic filter does not match.
+    """
+    if topic and ((facts.what in _READINGS and not facts.rank) or topic_matches(topic_filter, topic)):
         return topic
     return topic_filter.replace("+", facts.what).replace("#", facts.what)
 

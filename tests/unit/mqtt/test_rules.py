@@ -124,3 +124,15 @@ def test_a_shared_rule_has_the_topics_of_an_unshared_one(text, topic):
         assert (await own.message())[0] == (await shared.message())[0] == topic
 
     in_cluster(body)
+
+
+def test_a_reading_without_a_topic_passes_a_rule_only_on_its_own_topic():
+    async def body(cluster, one, _):
+        device = await Device().connect(one, "device")
+        await device.subscribe("+/+/+?* then only x > 0")
+        async with cluster.connect("lab") as lab, cluster.connect("roof/east") as roof:
+            await lab.publish({"x": 2})
+            await roof.publish({"x": 1})
+        assert (await device.message())[0] == "kittiwake/roof/east"
+
+    in_cluster(body)
