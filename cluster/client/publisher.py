@@ -26,6 +26,10 @@ from cluster.wire.frames import (
     UNTIL_UNPUBLISHED,
 )
 
+WHOLE_BATCH_WINDOW = 256
+"""From this window on, which a new connection has, `publish_many` reads whole batches. So short lists that are
+published side by side don't mix. With a smaller window the client is being slowed down, and reads less ahead."""
+
 Acknowledge = Literal["none", "matched", "stored"]
 _LEVELS: dict[str, int] = {"none": ACKNOWLEDGE_NONE, "matched": ACKNOWLEDGE_MATCHED, "stored": ACKNOWLEDGE_STORED}
 
@@ -188,7 +192,7 @@ class PublishingClient(ClientBase):
     def _pack_batch(self, publications: Iterator[Mapping[str, Any]]) -> tuple[list[bytes], bool, Exception | None]:
         """Return one frame's worth, whether there may be more, and what went wrong after it."""
         publishing = self._publishing
-        room = min(CHUNK_COUNT_MAX, max(1, publishing.window // 4))
+        room = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
         room_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
         pack = self._packer.pack
         batch: list[bytes] = []
