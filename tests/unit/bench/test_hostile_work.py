@@ -13,4 +13,4 @@ def test_it_says_what_each_attack_takes(monkeypatch: pytest.MonkeyPatch, capsys:
     filters, publications = capsys.readouterr().out.splitlines()
     assert filters.startswith("filters ")
     assert "% of a core" in filters
-    assert publications.endswith("ended with over_credit")
+    assert publications.endswith("of a core over 0.1 s"), "nobody was cut off"
