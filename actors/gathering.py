@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from itertools import islice
+from itertools import accumulate, islice
 
 from cluster.messages import ClientBytes, ClientReads, Event
 
@@ -27,6 +27,8 @@ READS_PER_MS = 8
 TURN_READS = 256
 """So many are handed on in one turn of the loop. If ten thousand devices send at the same moment, other clients are
 served in between, and a subscriber gets the first readings before the last ones could overflow its queue."""
+TURN_BYTES = 32 << 10
+"""The same in bytes while more reads wait, as each may then hold several readings."""
 
 
 class Gathering:
@@ -53,6 +55,11 @@ class Gathering:
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
         if connection in self._waiting:
+            earlier = self._waiting[connection]
+            if len(self._waiting) > TURN_READS and len(earlier.data) + len(data) <= SMALL_BYTES:
+                # The machine is behind. To hand reads on one by one would cost it more, just when it has no time.
+                self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
+                return
             self._dispatch(self._waiting.pop(connection))
         if silent_us < SILENT_US or len(data) > SMALL_BYTES or not self.wait_ms or not self._count_sporadic(now_us):
             self._dispatch(read)
@@ -78,7 +85,11 @@ class Gathering:
     def _hand_on(self) -> None:
         """Hand on the reads that have waited longest; the others follow in the next turns."""
         self._timer, self._is_due = None, False
-        reads = list(map(self._waiting.pop, list(islice(self._waiting, TURN_READS))))
+        count = len(self._waiting)
+        if count > TURN_READS:
+            sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), TURN_READS))
+            count = sum(size <= TURN_BYTES for size in sizes)
+        reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         if reads:
             self._dispatch(ClientReads(reads))
         if self._waiting:

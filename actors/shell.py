@@ -62,6 +62,8 @@ from cluster.metrics.measures import Measures
 from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
+TICK_OVERDUE_NS = 200_000_000
+"""So long after the last tick, the next one does not wait for the loop's timer."""
 
 DRAINED = Drained()
 RESTING = Drained(rested=False)
@@ -117,9 +119,10 @@ class Shell:
         self._filter_worker = FilterWorker(self.tell)
         self._loop = asyncio.get_running_loop()
         self.lanes = Lanes(own, secret, dispatch=self.dispatch, runs=lambda: not self._stopped, turn_ns=turn_ns)
-        self.clients = Clients(self.dispatch, client_address, certificate_files)
+        self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
         self._drain_began_ns = 0
+        self._ticked_ns = perf_counter_ns()
         self._resting = False
         self._stopped = False
         self._ticker: asyncio.TimerHandle | None = None
@@ -205,6 +208,18 @@ class Shell:
         if self.measures is not None:
             self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
         self._drain_soon()
+
+    def _dispatch_of_client(self, event: Event) -> None:
+        """Dispatch an event of a client's socket, and a tick that is overdue.
+
+        While thousands of sockets are readable, uvloop runs no timer for seconds. Without heartbeats the coordinator
+        would take this process for dead.
+        """
+        self.dispatch(event)
+        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self._stopped:
+            self._ticker.cancel()
+            self._tick()
+            self._drain()
 
     def _drain_soon(self) -> None:
         if not self._drain_due:
@@ -303,6 +318,7 @@ class Shell:
                 self.supervisor.stop(peer, incarnation)
 
     def _tick(self) -> None:
+        self._ticked_ns = perf_counter_ns()
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())

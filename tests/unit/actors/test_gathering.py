@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from actors.gathering import MANY_READS, SMALL_BYTES, TURN_READS, Gathering
+from actors.gathering import MANY_READS, SMALL_BYTES, TURN_BYTES, TURN_READS, Gathering
 from cluster.messages import ClientBytes, ClientReads
 from tests.unit.conversation import conversation
 
@@ -49,6 +49,19 @@ async def test_a_burst_comes_without_the_wait_and_a_portion_in_each_turn():
     assert events == [ClientReads(reads[:-2])]
     await asyncio.sleep(0)
     assert events[1:] == [ClientReads(reads[-2:])]
+
+
+@conversation
+async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded_in_bytes():
+    gathering, events = await busy()
+    for data in (b"a" * 100, b"b" * 100):
+        for number in range(300):
+            gathering.take(ClientBytes(number, data, NOW_US))
+    assert not events
+    for _ in range(2):
+        await asyncio.sleep(0)
+    joined = [ClientBytes(number, b"a" * 100 + b"b" * 100, NOW_US) for number in range(300)]
+    assert events == [ClientReads(joined[: TURN_BYTES // 200]), ClientReads(joined[TURN_BYTES // 200 :])]
 
 
 @pytest.mark.parametrize(
