@@ -66,7 +66,7 @@ class Held(msgspec.Struct, eq=False):
     identifier: the client's own number for it, 0 for none.
     former:     the subscription with the same text that it replaces, until the connection point has answered.
     is_open:    None until it has answered; False if it has refused.
-    figures:    below $SYS, the values that it was last told of.
+    figures:    below $SYS, the values that it was last told of. figures_turn: higher for one that was told later.
     since_us:   when the connection point had opened it, microseconds since 1970; 0 while it has not.
     """
 
@@ -78,6 +78,7 @@ class Held(msgspec.Struct, eq=False):
     since_us: int = 0
     is_open: bool | None = None
     figures: Mapping[str, int | str] | None = None
+    figures_turn: int = 0
 
     def copy_name(self, separate: bool) -> str:
         """Return a name that subscriptions have in common if one PUBLISH serves them all.

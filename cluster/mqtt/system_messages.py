@@ -6,7 +6,8 @@ A new subscription gets all that match, as retained messages; after that it gets
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from operator import attrgetter
 
 import msgspec
 
@@ -20,13 +21,15 @@ SUBSCRIPTIONS_AT_ONCE = 32
 
 
 def system_messages(
-    subscriptions: Iterable[Held], values: Mapping[str, int | str], admits: Callable[[bytes], bool], separate: bool
+    subscriptions: Sequence[Held], values: Mapping[str, int | str], admits: Callable[[bytes], bool], separate: bool
 ) -> Iterator[PublishPacket]:
     """Yield the values that these subscriptions have not had yet.
 
     admits: whether the user may see a publication. separate: as for `Held.copy_name`.
     """
-    due = [held for held in subscriptions if held.is_open and held.figures is not values][:SUBSCRIPTIONS_AT_ONCE]
+    waiting = [held for held in subscriptions if held.is_open and held.figures is not values]
+    # Newer values may come before all have had their turn, so those that have waited longest come first.
+    due = sorted(waiting, key=attrgetter("figures_turn"))[:SUBSCRIPTIONS_AT_ONCE]
     for topic, value in values.items() if due else ():
         attributes = {"topic": topic, "value": value}
         if not admits(msgspec.msgpack.encode(attributes)):
@@ -41,5 +44,6 @@ def system_messages(
             identifiers = tuple(held.identifier for held in matching if held.identifier)
             properties = Properties(subscription_identifier=identifiers)
             yield PublishPacket(matching[0].asked.echo + topic, str(value).encode(), 0, retained, properties=properties)
+    turn = 1 + max(held.figures_turn for held in subscriptions) if due else 0
     for held in due:
-        held.figures = values
+        held.figures, held.figures_turn = values, turn

@@ -157,6 +157,16 @@ def test_the_figures_are_those_of_the_whole_cluster(world):
     assert everything.messages() == [("air/1", "1")]
 
 
+def test_each_of_very_many_subscriptions_to_the_figures_has_its_turn():
+    world = MqttWorld(0, [], MqttSettings(sys_interval_s=1))
+    world.wait(1)
+    topics = [f"where/value != 'x{number}'/$SYS/broker/uptime" for number in range(300)]
+    monitor = Scripted(world, "monitor", 0, *topics)
+    for _ in range(2):
+        world.wait(4)
+        assert len(dict(monitor.messages())) == len(topics)
+
+
 @pytest.mark.parametrize("payload", [b"old", b""])
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_repeated_retained_message_leaves_a_newer_one_alone(world, payload, crashes):
