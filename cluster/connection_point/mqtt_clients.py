@@ -103,6 +103,7 @@ class MqttClients:
             keep_alive_s=config.mqtt.keep_alive_s_max or 0,
             separate_copies=tuple(config.mqtt.separate_copies),
             kept_s=config.durable.expires_s_max,
+            filters=config.filter_limits,
         )
         self._system = SystemTopics(shared, gauges, config.mqtt.sys_interval_s)
         self._topics = KnownTopics()

@@ -6,6 +6,7 @@ from typing import Protocol
 
 import msgspec
 
+from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, PingreqPacket, PingrespPacket, Properties
 from cluster.mqtt.reasons import Reason
@@ -37,6 +38,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     kept_s: int = 30 * 86_400
     keep_alive_s: int = 0
     separate_copies: tuple[str, ...] = ()
+    filters: FilterLimits = DEFAULT_LIMITS
 
     @property
     def publication_bytes(self) -> int:

@@ -18,6 +18,7 @@ from contextlib import suppress
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.printer import text_of
 from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import Link, Settings
@@ -175,7 +176,7 @@ class Subscribing:
             try:
                 text = one.topic_filter
                 has_room = not answer.is_at_limit or text in self.by_text
-                read.append(read_subscription(text, properties, where=self._settings.where) if has_room else None)
+                read.append(self._read(text, properties) if has_room else None)
             except FilterError as error:
                 read.append(error)
         identifiers = packet.properties.subscription_identifier
@@ -193,6 +194,9 @@ class Subscribing:
             if answer.missing == missing and len(packet.requests) > PORTION:
                 # Only requests wait for the client's turn, so a text that needs none gets one that does nothing.
                 self._close(self._new_number(is_second=True))
+
+    def _read(self, text: str, properties: Properties) -> TopicSubscription:
+        return read_subscription(text, properties, where=self._settings.where, limits=self._settings.filters)
 
     def _open(self, answer: _Answer, asked: TopicSubscription, carried: _Carried) -> None:
         """Open a subscription, or update the one with this text."""
@@ -261,7 +265,7 @@ class Subscribing:
             answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
             if not ended:
                 with suppress(FilterError):
-                    read_subscription(text, NO_PROPERTIES, where=self._settings.where)
+                    self._read(text, NO_PROPERTIES)
             for held in ended:
                 del self.by_text[held.asked.text]
                 self._close(held.number, answer)
@@ -323,7 +327,9 @@ class Subscribing:
             return  # opened by the SDK under the same client id
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
-            asked = read_subscription(carried.options.topic_filter, properties, where=self._settings.where)
+            asked = read_subscription(
+                carried.options.topic_filter, properties, where=self._settings.where, limits=WIDEST_LIMITS
+            )
             held = self.by_number[number] = Held(number, asked, carried.options, carried.identifier, is_open=True)
             self._link.wants_figures |= asked.topic_filter.startswith(SYSTEM_TOPICS)
             if carried.is_second or asked.text in self.by_text:

@@ -1,0 +1,42 @@
+"""The filters of MQTT clients are held to the configured limits."""
+
+from __future__ import annotations
+
+from cluster.config import Config, FilterSettings
+from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.reasons import Reason
+from cluster.mqtt.subscribing import Subscribing
+from tests.unit.mqtt.device import Device
+from tests.unit.mqtt.test_connection import in_cluster
+from tests.unit.mqtt.test_kept_sessions import HOUR
+
+RAISED = Config(filters=FilterSettings(predicates=100))
+
+
+def request(predicates):
+    return TopicRequest("air?" + " or ".join(f"value == {number}" for number in range(predicates)), 0)
+
+
+def test_a_filter_may_be_as_large_as_the_configuration_allows():
+    async def body(_, one, other):
+        device = await Device().connect(one, properties=HOUR)
+        assert await device.subscribe(request(80), request(101)) == (Reason.SUCCESS, Reason.TOPIC_FILTER_INVALID)
+        device.send(DisconnectPacket())
+        await device.ended()
+        back = await Device().connect(one, clean_start=False, properties=HOUR)
+        back.send(PublishPacket("air", b"80"), PublishPacket("air", b"79"))
+        assert await back.message() == ("air", b"79")
+
+    in_cluster(body, config=RAISED)
+
+
+def test_a_kept_subscription_is_resumed_after_the_limits_were_lowered():
+    link = Link()
+    before = Subscribing(link, Settings(filters=RAISED.filter_limits))
+    before.is_kept = True
+    before.subscribe(SubscribePacket(1, (request(80),)))
+    (stored,) = link.to_broker
+    after = Subscribing(Link(), Settings())
+    after.resume(stored.number, stored.filter)
+    assert list(after.by_text) == [request(80).topic_filter]
