@@ -19,7 +19,7 @@ from cluster.connection_point.shared import Shared
 from cluster.errors import NotPermittedError
 from cluster.users.gate import owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
-from cluster.wire.mqtt_state import DetachedPublication, MqttState
+from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
 TICK_MS = 50
 """How old the clock's time may be when a connection ends; a will must not come early by that."""
@@ -37,13 +37,13 @@ class MqttSessions:
         self._shared = shared
         self._journal = journal
         self._publishers = publishers
-        self._early: list[tuple[Session, DetachedPublication]] | None = []
+        self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
 
     def serve(self) -> None:
         """Begin to publish wills, as the connection point knows the users and lets clients in."""
         early, self._early = self._early, None
-        for session, will in early or ():
-            self._publish(session, will)
+        for session, will, guest in early or ():
+            self._publish(session, will, guest)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Tell an MQTT client's new connection which packet identifiers are in use."""
@@ -71,6 +71,7 @@ class MqttSessions:
         self._journal.changed(durable)
         if isinstance(frame, SetWill):
             state.will, state.will_delay_s = frame.will, frame.delay_s
+            state.guest = None if frame.will is None else self._shared.gate.guest_login(session.permission.user)
             return
         _update(state.sent, frame.sent)
         _update(state.received, frame.received)
@@ -109,12 +110,12 @@ class MqttSessions:
         will, durable.mqtt.will = durable.mqtt.will, None
         self._journal.changed(durable)
         if self._early is None:
-            self._publish(session, will)
+            self._publish(session, will, durable.mqtt.guest)
         else:
-            self._early.append((session, will))
+            self._early.append((session, will, durable.mqtt.guest))
 
-    def _publish(self, session: Session, will: DetachedPublication) -> None:
-        permission = self._shared.gate.permission(owner_of(session.client_id))
+    def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
+        permission = self._shared.gate.stored_permission(owner_of(session.client_id), guest)
         if permission is not None:
             self._publishers.publish(session, permission, will)
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import hmac
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -33,6 +34,7 @@ from cluster.users.document import NAME, RESERVED_NAMES, Role, User, UsersDocume
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.tokens import TokenError, TokenJudge
+from cluster.wire.mqtt_state import GuestLogin
 
 WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: a client says its user and password"
@@ -186,6 +188,22 @@ class Gate:
                 return None
             found = self._permissions[user] = Permission(user, role, self._document.roles[role])
         return found
+
+    def guest_login(self, user: str) -> GuestLogin | None:
+        """Return what `stored_permission` needs to know of a guest in another process; None for any other user."""
+        guest = self._guests.get(user)
+        if guest is None or user in self._document.users:
+            return None
+        return GuestLogin(guest.role, guest.source, _terms_digest(self._document, guest.source))
+
+    def stored_permission(self, user: str, login: GuestLogin | None) -> Permission | None:
+        """Like `permission`; a guest who has not logged in here has the role of this login, if its terms still hold."""
+        document = self._document
+        if login is None or self.is_open or user in document.users or user in self._guests:
+            return self.permission(user)
+        if login.role not in document.roles or login.terms != _terms_digest(document, login.source):
+            return None
+        return Permission(user, login.role, document.roles[login.role])
 
     def is_known(self, user: str) -> bool:
         """Tell whether there is such a user, disabled or not. Where there are guests, any name may be one."""
@@ -357,6 +375,10 @@ def _terms(document: UsersDocument, source: str) -> object:
     if source == "hook":
         return document.hook
     return None if document.tokens is None else msgspec.structs.replace(document.tokens, keys="")
+
+
+def _terms_digest(document: UsersDocument, source: str) -> bytes:
+    return sha256(msgspec.msgpack.encode(_terms(document, source))).digest()
 
 
 def _remember(memory: dict[Any, Any], key: object, value: object, most: int = REMEMBERED_MAX) -> None:

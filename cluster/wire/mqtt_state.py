@@ -43,10 +43,25 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     key: str
 
 
+class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How a user that is not in the file has logged in.
+
+    source: `tokens` or `hook`. terms: a digest of what that section of the file said then.
+    """
+
+    role: str
+    source: str
+    terms: bytes
+
+
 class MqttState(msgspec.Struct, array_like=True):
-    """sent, received: by packet identifier. will_delay_s: from the end of the connection to the will."""
+    """sent, received: by packet identifier. will_delay_s: from the end of the connection to the will.
+
+    guest: the login of whoever has left the will; None for a user of the file, and without users.
+    """
 
     sent: dict[int, SentMessage] = {}
     received: dict[int, ReceivedMessage] = {}
     will: DetachedPublication | None = None
     will_delay_s: int = 0
+    guest: GuestLogin | None = None

@@ -1,0 +1,83 @@
+"""The will of a user of a token or a directory, at a connection point where that user has never logged in."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from cluster.messages import OperatorRequest
+from cluster.mqtt.packets import Properties, Will
+from cluster.users.directory import DirectoryAnswer, Hook
+from cluster.users.document import Role, User, encode
+from cluster.wire.mqtt_state import MqttState
+from tests.properties.mqtt_world import MqttWorld
+from tests.unit.mqtt.test_kept_sessions import HOUR
+from tests.unit.mqtt.test_timers import WILL, Scripted
+from tests.unit.users.test_guests import DOCUMENT
+from tests.unit.users.test_tokens import token
+
+ROLES = {**DOCUMENT.roles, "lamp": Role(publish="topic == 'lamp/state'")}
+REVOKED = {
+    "disabled": {"users": {**DOCUMENT.users, "ana": User(role="lamp", disabled=True)}},
+    "role removed": {"roles": DOCUMENT.roles},
+    "role narrowed": {"roles": {**ROLES, "lamp": Role()}},
+    "no guests": {"tokens": None, "hook": None},
+    "other terms": {
+        "tokens": msgspec.structs.replace(DOCUMENT.tokens, audience="other"),
+        "hook": Hook(url="https://other.example/"),
+    },
+}
+
+
+def install(world, **changes):
+    document = encode(msgspec.structs.replace(DOCUMENT, **{"roles": ROLES, **changes}))
+    world.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": document})))
+    world.wait(1)
+
+
+def connected(source, user="ana"):
+    """Return a world, a subscriber, and a device with a will at the other connection point."""
+    world = MqttWorld(0, [])
+    world.assembly.checker = lambda _: DirectoryAnswer("lamp")
+    world.wait(1)
+    install(world)
+    watcher = Scripted(world, "watcher", 0, "lamp/#", username="boss", password=b"made")
+    password = token(sub=user, role="lamp").encode() if source == "tokens" else b"x"
+    will = Will("lamp/state", b"offline", 1, True, Properties(will_delay_interval=5))
+    device = Scripted(world, "lamp", 1, username=user, password=password, will=will, properties=HOUR)
+    assert device.came[0].reason == 0
+    return world, watcher, device
+
+
+@pytest.mark.parametrize("source", ["tokens", "hook"])
+@pytest.mark.parametrize("event", ["crashes", "leaves"])
+def test_the_will_of_a_guest_outlives_its_connection_point(source, event):
+    world, watcher, device = connected(source)
+    if event == "crashes":
+        world.crash(device.socket[0])
+    else:
+        world.scale(connection_points=1)
+    world.wait(20)
+    assert watcher.messages() == WILL
+
+
+@pytest.mark.parametrize("source", ["tokens", "hook"])
+@pytest.mark.parametrize("change", REVOKED)
+def test_no_will_for_a_guest_that_may_no_longer_publish(source, change):
+    world, watcher, device = connected(source)
+    world.crash(device.socket[0])
+    install(world, **REVOKED[change])
+    world.wait(20)
+    assert watcher.messages() == []
+
+
+def test_a_user_that_is_removed_from_the_file_is_not_taken_for_a_guest():
+    world, watcher, device = connected("tokens", "eva")
+    world.crash(device.socket[0])
+    install(world, users={"boss": DOCUMENT.users["boss"]})
+    world.wait(20)
+    assert watcher.messages() == []
+
+
+def test_a_state_that_was_stored_without_a_login_is_read():
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode([{}, {}, None, 0]), type=MqttState) == MqttState()
