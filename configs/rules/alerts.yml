@@ -203,6 +203,17 @@ groups:
           description: >-
             Changes of users and roles are not in force: the users are those of the last version that could be read, and
             the cluster does not start again with this one. `kittiwake status` names the line and the mistake.
+      # A stopped condition raises no alarms, so one is enough. Five minutes leave time to finish a change of users and roles.
+      - alert: KittiwakeConditionsStopped
+        expr: max by (cluster) (kittiwake_conditions_stopped) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} conditions have failed or are paused"
+          description: >-
+            Their subscribers get no results. `kittiwake condition list` has the state and the reason. Paused: enable the
+            user who defined it, or let its role define again. Failed: make the rule smaller or raise the limit that the
+            reason names, and define it again. `kittiwake condition remove` one that is no longer needed.
 
   - name: kittiwake-disk
     rules:
