@@ -120,6 +120,34 @@ def test_the_result_of_a_condition_goes_to_a_member_that_asks_for_it(where):
     in_cluster(body)
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the exit point does not know who may receive a result")
+@pytest.mark.parametrize("granted", ["by name", "as its definer"])
+def test_the_result_of_a_condition_goes_to_a_member_that_may_receive_it(granted):
+    own = "condition starts_with '{user}/'" if granted == "by name" else "owner == '{user}'"
+    roles = {
+        "own": {"receive": f"exists topic or {own}", "define": "own"},
+        "all": {"publish": "all", "receive": "all", "define": "all"},
+    }
+    secrets = [str(stored_secret("made"))]
+    users = {name: {"role": "all" if name == "boss" else "own", "secrets": secrets} for name in ("ana", "bo", "boss")}
+
+    async def body(cluster, one, other):
+        definer = "boss" if granted == "by name" else "ana"
+        async with cluster.connect(definer, user=definer) as client:
+            await client.define("ana/high", HIGH)
+        await member(one, "m", "$share/g/#?exists condition", username="bo", password=b"made")
+        last = "where/exists condition and key == 30/#"
+        ana = await member(other, "m", "$share/g/#?exists condition", last, username="ana", password=b"made")
+        sensor = await Device().connect(one, "sensor", username="boss", password=b"made")
+        sensor.send(*(PublishPacket("air/1", b'{"station": %d, "x": 9}' % number) for number in range(31)))
+        keys = []
+        while 30 not in keys:
+            keys.append(json.loads((await ana.message())[1])["key"])
+        assert keys == list(range(31))
+
+    in_cluster(body, users={"roles": roles, "users": users})
+
+
 @pytest.mark.parametrize("receive", ["all", "topic != 'secret'"])
 @pytest.mark.parametrize("session", ["clean", "kept", "stored without a name"])
 def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch):
