@@ -61,7 +61,9 @@ def group_member(session: Session, number: int) -> GroupMember | None:
         return None
     session.subscriptions.shared_any = True
     result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
-    return GroupMember(_group(held.policy), _digest(session.client_id), session.connection is not None, result_filter)
+    grant = session.permission.result_grant() if result_filter else None
+    is_connected = session.connection is not None
+    return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant)
 
 
 def _group(stored_policy: str) -> int:

@@ -7,13 +7,14 @@ their hits.
 Members that are connected come first. Among them rendezvous hashing decides, so a publication that is sent again in a
 recovery goes to the same member as long as that one is there. Taking turns would need a counter that survives crashes.
 
-A condition's result goes to a member whose filter asks for it, as the connection point gives it to no other.
+A condition's result goes to a member that asks for it and may receive it, as the connection point gives it to no other.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
@@ -21,12 +22,15 @@ import msgspec
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.exit_point.matched import Found
+from cluster.language import decode_normal
+from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Run
 from cluster.wire.columns import UINT32, pack, unpack
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 
 _MASK = (1 << 64) - 1
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+_granted_form = lru_cache(maxsize=1024)(decode_normal)
 
 
 def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
@@ -77,6 +81,10 @@ def _choose(
 
 
 def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
+    if member.result_grant is not None:
+        scope, granted = member.result_grant
+        if result.get(SCOPE_ATTRIBUTE) != scope and not normal_matches(_granted_form(granted), result):
+            return False
     return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)
 
 

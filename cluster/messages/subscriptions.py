@@ -15,12 +15,14 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     group, name: 64-bit digests of the group's name and of the client id.
     result_filter: the client's own filter if it may ask for results of conditions, else "".
+    result_grant: with such a filter, which results it may receive, as `Permission.result_grant` returns it.
     """
 
     group: int
     name: int
     is_connected: bool
     result_filter: str = ""
+    result_grant: tuple[str, bytes] | None = None
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

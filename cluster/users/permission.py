@@ -20,9 +20,10 @@ import msgspec
 
 from cluster.conditions.definition import scope_of
 from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
+from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import AnyAtom, NormalForm, OneOf, Pattern, conjunctions_naming
+from cluster.language.normal import NOTHING, AnyAtom, NormalForm, OneOf, Pattern, conjunctions_naming
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
@@ -119,6 +120,10 @@ class Permission:
         if values[SCOPE_ATTRIBUTE] == self._scope:
             return True
         return SHARED_ATTRIBUTE not in values and normal_matches(self._granted_results, values)
+
+    def result_grant(self) -> tuple[str, bytes] | None:
+        """Return the scope whose results the user gets, and the normal form of those granted by name; None for all."""
+        return None if self.unrestricted_receive else (self._scope, encode_normal(self._granted_results or NOTHING))
 
     def may_define(self, name: str) -> bool:
         """Tell whether the user may define, replace and remove the condition of this name."""

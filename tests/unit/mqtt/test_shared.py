@@ -120,7 +120,6 @@ def test_the_result_of_a_condition_goes_to_a_member_that_asks_for_it(where):
     in_cluster(body)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the exit point does not know who may receive a result")
 @pytest.mark.parametrize("granted", ["by name", "as its definer"])
 def test_the_result_of_a_condition_goes_to_a_member_that_may_receive_it(granted):
     own = "condition starts_with '{user}/'" if granted == "by name" else "owner == '{user}'"
