@@ -28,7 +28,6 @@ from cluster.messages import (
     Send,
     SubscriptionChange,
     client_key,
-    subscription_id,
 )
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK, first_number
 from cluster.view import View
@@ -36,15 +35,18 @@ from cluster.view.routing import access_point_of
 
 CHANGES_UNDERWAY = 1024
 CHANGE_BYTES_UNDERWAY = 128 << 10
-"""Changes, and bytes of normal forms, that may await the matchers' answer; one change may go over it. A matcher takes
-about 30 ms for a normal form at the limit of 1,024 conjunctions, which all others wait for."""
+"""Changes, and bytes of the normal forms that they add or remove, that may await the matchers' answer; one change may
+go over it. A matcher takes about 4 ms to add 100 kB and 3 ms to remove them, and publications wait meanwhile."""
 REMOVALS_UNDERWAY = 500
-"""How many of these changes may remove subscriptions of clients that have left; the others are for requests of clients
-that are connected. A matcher takes some five milliseconds for so many."""
+REMOVAL_BYTES_UNDERWAY = 64 << 10
+"""How many of these changes may remove subscriptions of clients that have left, and how many further bytes. The rest is
+for requests of clients that are connected. A matcher takes some five milliseconds for so many."""
 REPLAYED_AT_ONCE = 500
 """Changes that a recovery sends again in one go; a matcher takes some ten milliseconds for them."""
 REPLAYED_UNDERWAY = 4000
-"""Changes that were sent again and may await their answer."""
+REPLAYED_BYTES_UNDERWAY = 1 << 20
+"""Changes that were sent again and may await their answer, and the bytes of their normal forms. A new matcher that got
+seconds of work at once would send no heartbeat, and be taken for dead."""
 
 
 class ChangeReplay:
@@ -55,7 +57,8 @@ class ChangeReplay:
 
     def __init__(self, changes: Iterator[tuple[Peer, SubscriptionChange]]) -> None:
         self._changes: Iterator[tuple[Peer, SubscriptionChange]] | None = changes
-        self._unanswered: set[int] = set()
+        self._unanswered: dict[int, int] = {}  # change -> bytes of its normal form
+        self._bytes = 0
 
     @property
     def done(self) -> bool:
@@ -65,23 +68,27 @@ class ChangeReplay:
     @property
     def more(self) -> bool:
         """Whether something could be sent at once."""
-        return self._changes is not None and len(self._unanswered) < REPLAYED_UNDERWAY
+        has_room = len(self._unanswered) < REPLAYED_UNDERWAY and self._bytes < REPLAYED_BYTES_UNDERWAY
+        return self._changes is not None and has_room
 
     def answered(self, change: int) -> None:
         """Take note that the matchers have confirmed this change."""
-        self._unanswered.discard(change)
+        self._bytes -= self._unanswered.pop(change, 0)
 
     def step(self) -> dict[Peer, list[SubscriptionChange]]:
         """Return what is to be sent now, by access point."""
         chosen: dict[Peer, list[SubscriptionChange]] = {}
         for _ in range(min(REPLAYED_AT_ONCE, REPLAYED_UNDERWAY - len(self._unanswered))):
+            if self._bytes >= REPLAYED_BYTES_UNDERWAY:
+                break
             following = None if self._changes is None else next(self._changes, None)
             if following is None:
                 self._changes = None
                 break
             access_point, change = following
             if change.change not in self._unanswered:
-                self._unanswered.add(change.change)
+                self._unanswered[change.change] = change.size
+                self._bytes += change.size
                 chosen.setdefault(access_point, []).append(change)
         return chosen
 
@@ -95,7 +102,7 @@ class Changes:
                 order.
     replay:     what a recovery sends again, until all of it is confirmed.
     _left:      the keys of sessions that have ended, each with the subscriptions still to be removed, at least one.
-    _removals:  the numbers of such removals that are not confirmed.
+    _removals:  by number, such removals that are not confirmed, with the bytes that each removes.
     _unsent:    changes made during a recovery, which are sent after it.
     """
 
@@ -107,8 +114,8 @@ class Changes:
         self._order: dict[int, deque[int]] = {}
         self._early: set[int] = set()
         self._bytes = 0
-        self._left: deque[tuple[ClientKey, deque[int]]] = deque()
-        self._removals: set[int] = set()
+        self._left: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
+        self._removals: dict[int, int] = {}
         self._unsent: list[tuple[Peer, list[SubscriptionChange]]] = []
         self.replay: ChangeReplay | None = None
 
@@ -134,7 +141,8 @@ class Changes:
         owner = self._shared.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
-        size = len(normal_form or b"")
+        former = None if owner is None else owner.subscriptions.held.get(subscription & SUBSCRIPTION_MASK)
+        size = change.size + (0 if former is None else former.size)
         self.underway[change.change] = PendingChange(session, request, closed, size, change)
         self._order.setdefault(subscription, deque()).append(change.change)
         self._bytes += size
@@ -162,7 +170,7 @@ class Changes:
         for number in numbers:
             if self.replay is not None:
                 self.replay.answered(number)
-            self._removals.discard(number)
+            self._removals.pop(number, None)
             change = self.underway.get(number)
             if change is None:
                 continue  # answered before, and sent again in a recovery
@@ -187,26 +195,26 @@ class Changes:
 
     def close_all(self, session: Session) -> None:
         """Have the matchers remove all subscriptions of a session that has ended; no client waits for that."""
-        if session.subscriptions.held:
-            self._left.append((session.key, deque(sorted(session.subscriptions.held))))
+        if held := session.subscriptions.held:
+            self._left.append((session.key, deque(held[number] for number in sorted(held))))
             self.remove_left()
 
     def remove_left(self) -> None:
         """Remove some more subscriptions of sessions that have ended, as far as earlier removals are confirmed."""
         shared = self._shared
-        if shared.recovering:
+        if shared.recovering or not self._left:
             return
-        while self._left and (room := REMOVALS_UNDERWAY - len(self._removals)) > 0:
-            key, numbers = self._left[0]
-            changes = [
-                self.note(key & SESSION_MASK, None, None, subscription_id(key, numbers.popleft()), None)
-                for _ in range(min(room, len(numbers)))
-            ]
-            if not numbers:
+        assert shared.view is not None, "a session before a view"
+        size = sum(self._removals.values())
+        while self._left and len(self._removals) < REMOVALS_UNDERWAY and size < REMOVAL_BYTES_UNDERWAY:
+            key, subscriptions = self._left[0]
+            held = subscriptions.popleft()
+            if not subscriptions:
                 self._left.popleft()  # with its last change, not later: the last answer is to find nothing left
-            assert shared.view is not None, "a session before a view"
-            self._removals.update(change.change for change in changes)
-            self.send(Peer(ACCESS_POINT, access_point_of(shared.view, key)), changes)
+            change = self.note(key & SESSION_MASK, None, None, held.subscription, None)
+            self._removals[change.change] = held.size
+            size += held.size
+            self.send(Peer(ACCESS_POINT, access_point_of(shared.view, key)), [change])
 
     def send(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
         """Send changes to the matchers, behind what was published before; during a recovery, after it."""

@@ -12,7 +12,8 @@ from cluster.connection_point.shared import Shared
 from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send, SubscriptionChange
 
 MESSAGE_CHANGES = 500
-"""At most in one message; a matcher takes some ten milliseconds for them, unless their filters are large."""
+MESSAGE_BYTES = 256 << 10
+"""A message is full with so many changes or bytes of normal forms; a matcher takes some ten milliseconds for either."""
 
 Taken = tuple[Run, bytes, bytes]
 """Publications of one frame: their run, lengths and payload."""
@@ -74,6 +75,9 @@ class Forwarder:
 
     def _send_changes(self, access_point: Peer) -> None:
         changes = self._changes.pop(access_point, [])
-        for first in range(0, len(changes), MESSAGE_CHANGES):
-            message = ChangeSubscriptions(changes[first : first + MESSAGE_CHANGES])
-            self._shared.out.append(Send(access_point, message))
+        first = size = 0
+        for end, change in enumerate(changes, start=1):
+            size += change.size
+            if end - first == MESSAGE_CHANGES or size >= MESSAGE_BYTES or end == len(changes):
+                self._shared.out.append(Send(access_point, ChangeSubscriptions(changes[first:end])))
+                first, size = end, 0

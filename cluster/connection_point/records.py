@@ -103,7 +103,7 @@ class PendingChange:
     """A change of a subscription that the matchers have not confirmed.
 
     closed:     the subscription's number, if the change removes it.
-    size:       bytes of its normal form.
+    size:       bytes of its normal form, and of the one that it replaces or removes in an open session.
     connection: for a durable session, the connection that has asked for it; portion: the journal's portion that has it.
     asked_us:   when the client asked, microseconds since 1970.
     """

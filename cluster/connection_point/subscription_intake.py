@@ -180,7 +180,6 @@ class SubscriptionIntake:
         if frame.number not in subscriptions.held:
             self._shared.write(session, frames.Done(frame.request))
             return
-        del subscriptions.held[frame.number]
         subscriptions.asked.pop(frame.number, None)
         initial = subscriptions.serving.get(frame.number)
         if initial is not None:
@@ -191,6 +190,7 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
+        del subscriptions.held[frame.number]
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
         closed = number if normal_form is None else None

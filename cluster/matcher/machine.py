@@ -91,6 +91,8 @@ if TYPE_CHECKING:
 SWEEP_ENTRIES = 100
 SWEEP_US = 9
 """Removed from the index in one step, and about what each costs; copying has the rest of `transfer.STEP_US`."""
+SWEEP_BYTES = 300
+"""A subscription counts as one more entry for every so many bytes of its normal form."""
 TICK_ENTRIES = 200
 """Removed with each tick when nothing waits for it: 4,000 a second, which take a thirtieth of a core."""
 
@@ -262,13 +264,14 @@ class Matcher:
             self._out.append(Again(rest=True))
 
     def _sweep(self, most: int) -> int:
-        """Remove at most so many leftovers; return how many."""
-        taken = 0
-        for group, subscriptions in self._leftovers.take(most).items():
-            for subscription in subscriptions:
+        """Remove leftovers until they count as so many entries; return as how many they count."""
+        entries = 0
+        while entries < most and self._leftovers:
+            before = self.table.form_bytes
+            for group, (subscription,) in self._leftovers.take(1).items():
                 self._take_out(group, subscription)
-            taken += len(subscriptions)
-        return taken
+            entries += 1 + (before - self.table.form_bytes) // SWEEP_BYTES
+        return entries
 
     def _look_out(self) -> None:
         """Find the leftovers that must go first: those in key groups of this matcher, in the present view or the

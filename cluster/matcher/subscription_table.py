@@ -31,7 +31,7 @@ class SubscriptionTable:
         if former is None:
             self._size += 1
         else:
-            self.form_bytes -= len(former.normal_form or b"")
+            self.form_bytes -= former.size
         self.form_bytes += len(change.normal_form)
         rows[change.subscription] = change
 
@@ -41,7 +41,7 @@ class SubscriptionTable:
         if row is None:
             return False
         self._size -= 1
-        self.form_bytes -= len(row.normal_form or b"")
+        self.form_bytes -= row.size
         return True
 
     def group(self, group: int) -> list[int]:

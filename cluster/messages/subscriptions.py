@@ -39,6 +39,11 @@ class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defa
     normal_form: bytes | None
     member: GroupMember | None = None
 
+    @property
+    def size(self) -> int:
+        """The bytes of the normal form, with which a matcher's work grows."""
+        return len(self.normal_form or b"")
+
 
 class ChangeSubscriptions(Message, frozen=True, array_like=True, tag=7, gc=False):
     """CP -> AP: clients have opened, changed or closed these subscriptions."""

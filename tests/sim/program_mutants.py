@@ -168,7 +168,7 @@ def confirmed_in_any_order(replace: Replace) -> None:
         for number in numbers:
             if self.replay is not None:
                 self.replay.answered(number)
-            self._removals.discard(number)
+            self._removals.pop(number, None)
             change = self.underway.pop(number, None)
             if change is not None:
                 self._bytes -= change.size

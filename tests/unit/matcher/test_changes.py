@@ -251,6 +251,18 @@ def test_after_retire_it_is_settled_and_what_went_is_swept_out_a_little_at_a_tim
     bench.machine.index.check()
 
 
+def test_large_filters_are_swept_out_one_at_a_time() -> None:
+    form = encode_normal(parse(" and ".join(f"(a{n} > 1 or b{n} < 2)" for n in range(10))).normal_form)
+    bench = Bench()
+    bench.change(*[change(number, one, form) for number, one in enumerate(ids(2048, 4096, 3), start=1)])
+    bench.prepare()
+    bench.switch()
+    bench.tell(COORDINATOR_PEER, Retire(2))
+    for left in (2, 1, 0):
+        bench.tick()
+        assert len(bench.machine.index) == left
+
+
 def test_after_an_abort_what_came_is_swept_out() -> None:
     bench = target()
     bench.rest()
