@@ -32,7 +32,7 @@
     shared_groups          subscriptions that several clients share, so that one of them gets each publication
     guard                  keeps from a client what it may not receive, while its permission changes
     context/               filters with `$names`, and how they all change when the client sets its context
-    filter_task            from a subscription's text to its normal form
+    filter_task            from the text of a subscription or condition to its normal form
     filter_parsing         which filters are so costly that a worker process parses them
     filter_work            how much work filters may be
     changes                changes that the matchers have not confirmed, and what a recovery sends again

@@ -40,18 +40,15 @@ class ClientRequests:
                 return True
             if session is None or isinstance(frame, frames.Unsubscribe):
                 return False
-            text = frame.filter
             return (
-                parts.filter_work.must_wait(connection, text)
-                or parts.filter_parsing.must_wait(session, text)
+                parts.filter_work.must_wait(connection, frame.filter)
+                or parts.subscription_intake.must_wait(session, frame)
                 or parts.condition_requests.awaits_shared(connection, session, frame)
             )
         if isinstance(frame, frames.SetContext) and connection.session is not None:
             return self._shared.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.Define):
-            return parts.condition_requests.is_asking(connection) or parts.filter_work.must_wait(
-                connection, frame.filter
-            )
+            return parts.condition_requests.must_wait(connection, frame)
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Unpublish):

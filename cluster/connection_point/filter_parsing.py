@@ -1,34 +1,64 @@
-"""Decides where the filter of a new subscription is parsed: here, or by a worker process while notifications go on.
+"""Decides where a filter is parsed: here, or by a worker process while notifications go on.
 
 A filter is costly if its text or its normal form is large. The second is found by trying it with a low limit. The
-Subscribe frame of a costly filter waits, and the client's later frames behind it, from ParseFilter until FilterParsed.
+frame with a costly filter waits, and the client's later frames behind it, from ParseFilter until FilterParsed.
 Each user has one task at the worker at a time, so users take turns; clients without a user count as one user.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
-from cluster.connection_point.filter_task import FilterTask, ParsedSubscription
-from cluster.connection_point.filter_work import LONG
+from cluster.connection_point.filter_task import DefinitionTask, FilterTask, ParsedDefinition, ParsedSubscription
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.language import FilterLimits
+from cluster.language.normalise import Work
 from cluster.messages import FilterParsed, ParseFilter
+from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""A filter within both takes about a millisecond at most."""
+"""A filter within both takes two or three milliseconds at most."""
+
+Task = FilterTask | DefinitionTask
+Result = TypeVar("Result", ParsedSubscription, ParsedDefinition)
+
+
+class FilterJob(Generic[Result]):
+    """A task, and its result once there is one. needs_worker: it was found costly, and the worker has not answered."""
+
+    __slots__ = ("_is_counted", "needs_worker", "result", "task")
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.result: Result | None = None
+        self.needs_worker = False
+        self._is_counted = False
+
+    def peek(self) -> Result:
+        """Return the result; run the task here if there is none."""
+        if self.result is None:
+            self.result, self.needs_worker = cast("Result", self.task.run()), False
+        return self.result
+
+    def take(self) -> Result:
+        """Return the same as `peek`. The first call adds the task's merges to `Work`, wherever and whenever it ran."""
+        if self.result is not None and not self._is_counted:
+            Work.merges += self.result.merges
+        self._is_counted = True
+        return self.peek()
 
 
 class FilterParsing:
     """Parses the filters of all clients.
 
     has_worker: the shell carries out ParseFilter. Without a worker, as in a LocalCluster, all filters are parsed here.
-    _next:      by connection, the task for its next frame, and the result once there is one.
-    _underway:  by user, the connection and the task that the worker has.
+    _next:      by connection, the job for the text of its next frame.
+    _awaited:   by connection, the job for which its next frame had to wait when it was last tried.
+    _underway:  by user, the job that the worker has.
     """
 
     def __init__(self, shared: Shared, limits: FilterLimits) -> None:
@@ -36,52 +66,58 @@ class FilterParsing:
         self._limits = limits
         self._low_limits = msgspec.structs.replace(limits, conjunctions=min(CHEAP_CONJUNCTIONS, limits.conjunctions))
         self.has_worker = False
-        self._next: dict[int | None, tuple[FilterTask, ParsedSubscription | None]] = {}
-        self._underway: dict[str, tuple[int | None, FilterTask]] = {}
+        self._next: dict[int | None, FilterJob[Any]] = {}
+        self._awaited: dict[int | None, FilterJob[Any]] = {}
+        self._underway: dict[str, FilterJob[Any]] = {}
 
-    def must_wait(self, session: Session, text: str) -> bool:
-        """Tell whether a subscription has to wait for the worker; give the worker its task when it is its turn."""
-        if not self.has_worker or len(text) <= LONG:
+    def subscription(self, session: Session, text: str) -> FilterJob[ParsedSubscription]:
+        """Return the job for a client's next frame, a Subscribe. It is kept until `forget`."""
+        return self._job(session, FilterTask(text, session.permission, self._limits))
+
+    def definition(self, session: Session, frame: Define) -> FilterJob[ParsedDefinition]:
+        """Return the job for a client's next frame, a Define. It is kept until `forget`."""
+        return self._job(session, DefinitionTask(frame, session.permission, self._limits))
+
+    def _job(self, session: Session, task: Task) -> FilterJob[Any]:
+        job = self._next.get(session.connection)
+        if job is None or job.task != task:  # also if the permission has changed meanwhile
+            job = self._next[session.connection] = FilterJob(task)
+        return job
+
+    def must_wait(self, session: Session, job: FilterJob[Any], text: str) -> bool:
+        """Tell whether a client's next frame has to wait for the worker, and note that for `holds`."""
+        if self.is_ready(job, text):
+            self._awaited.pop(session.connection, None)
             return False
-        task = FilterTask(text, session.permission, self._limits)
-        known, parsed = self._next.get(session.connection, (None, None))
-        if known != task:  # also if the permission has changed meanwhile
-            parsed = self._if_cheap(task)
-            self._next[session.connection] = task, parsed
-        user = session.permission.user
-        if parsed is None and user not in self._underway:
-            self._underway[user] = session.connection, task
-            self._shared.out.append(ParseFilter(user, task))
-        return parsed is None
+        self._awaited[session.connection] = job
+        return True
+
+    def is_ready(self, job: FilterJob[Any], text: str) -> bool:
+        """Tell whether the job for a filter with this text may be taken; if not, give it to the worker in its turn."""
+        if not self.has_worker or job.result is not None:
+            return True
+        if not job.needs_worker and len(text) <= CHEAP_CHARACTERS:
+            tried = job.task._replace(limits=self._low_limits).run()
+            if tried.error is None or tried.error.limit is None:
+                job.result = tried
+                return True
+        job.needs_worker = True
+        user = job.task.permission.user
+        if user not in self._underway:
+            self._underway[user] = job
+            self._shared.out.append(ParseFilter(user, job.task))
+        return False
 
     def holds(self, connection: int) -> bool:
-        """Tell whether the next subscription of this connection waits for the worker."""
-        return connection in self._next and self._next[connection][1] is None
-
-    def _if_cheap(self, task: FilterTask) -> ParsedSubscription | None:
-        if len(task.text) > CHEAP_CHARACTERS:
-            return None
-        parsed = task._replace(limits=self._low_limits).run()
-        return parsed if parsed.error is None or parsed.error.limit is None else None
+        """Tell whether the next frame of this connection waits for the worker."""
+        return connection in self._awaited and self._awaited[connection].needs_worker
 
     def parsed(self, event: FilterParsed) -> None:
-        """Keep the worker's result for the frame that waits; run the task here if the worker has failed."""
-        connection, task = self._underway.pop(event.user)
-        if self._next.get(connection) == (task, None):
-            self._next[connection] = task, event.result or task.run()
+        """Keep the worker's result in its job; run the task here if the worker has failed."""
+        job = self._underway.pop(event.user)
+        job.result, job.needs_worker = event.result or job.peek(), False
 
-    def take(self, session: Session, text: str) -> ParsedSubscription:
-        """Return what the text of a subscription comes to, once it need not wait."""
-        task = FilterTask(text, session.permission, self._limits)
-        known, parsed = self._next.pop(session.connection, (None, None))
-        return parsed if parsed is not None and known == task else task.run()
-
-    def peek(self, session: Session, text: str) -> ParsedSubscription:
-        """Return the same as `take`, and keep it for that."""
-        parsed = self.take(session, text)
-        self._next[session.connection] = FilterTask(text, session.permission, self._limits), parsed
-        return parsed
-
-    def forget(self, connection: int) -> None:
-        """Drop what was parsed for a connection that has ended."""
+    def forget(self, connection: int | None) -> None:
+        """Drop the jobs for a frame that is handled, or whose connection has ended."""
         self._next.pop(connection, None)
+        self._awaited.pop(connection, None)

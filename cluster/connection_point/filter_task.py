@@ -1,11 +1,19 @@
-"""From the text of a subscription to its normal form, as a task that another process can run."""
+"""The work on filters that may be costly, as tasks that another process can run."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from cluster.conditions.definition import shared_definition, shared_form
-from cluster.errors import FilterError
+from msgspec.structs import replace
+
+from cluster.conditions.definition import (
+    check_request,
+    check_subscription,
+    read_definition,
+    shared_definition,
+    shared_form,
+)
+from cluster.errors import FilterError, RefusedError
 from cluster.folding.query import Query
 from cluster.folding.subscription import read_subscription
 from cluster.language import Filter, FilterLimits, encode_normal
@@ -14,6 +22,7 @@ from cluster.language.filter import read_filter
 from cluster.language.normalise import Work
 from cluster.messages import Definition
 from cluster.users.permission import Permission
+from cluster.wire.frames import Define
 
 
 class ParsedSubscription(NamedTuple):
@@ -42,7 +51,7 @@ class FilterTask(NamedTuple):
     limits: FilterLimits
 
     def run(self) -> ParsedSubscription:
-        """Parse the text. Cost: some 50 microseconds as a rule, up to 70 milliseconds."""
+        """Parse the text. Cost: some 50 microseconds as a rule, up to 250 milliseconds."""
         before = Work.merges
         try:
             filter, rule = read_subscription(self.text, self.limits)
@@ -56,6 +65,38 @@ class FilterTask(NamedTuple):
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)
         return ParsedSubscription(Work.merges - before, None, filter, rule, form)
+
+
+class ParsedDefinition(NamedTuple):
+    """What a request about a condition comes to. merges, error: as in ParsedSubscription."""
+
+    merges: int
+    error: FilterError | RefusedError | None = None
+    definition: Definition = Definition("")
+
+
+class DefinitionTask(NamedTuple):
+    """A request about a condition, and all else that its check depends on."""
+
+    frame: Define
+    permission: Permission
+    limits: FilterLimits
+
+    def run(self) -> ParsedDefinition:
+        """Check the request, and parse its text if it defines something."""
+        frame, permission, before = self.frame, self.permission, Work.merges
+        try:
+            check_request(frame)
+            definition = Definition("" if frame.action == "list" else frame.name)
+            if frame.action != "list":
+                permission.check_defines(frame.name)
+            if frame.action in ("define", "replace"):
+                limits = permission.filter_limits(self.limits)
+                definition = read_definition(frame.name, frame.filter, frame.of, limits)
+                check_subscription(replace(definition, receives=permission.receives), limits)
+        except (FilterError, RefusedError) as error:
+            return ParsedDefinition(Work.merges - before, error)
+        return ParsedDefinition(Work.merges - before, None, definition)
 
 
 def permitted_form(filter: Filter, permission: Permission, limits: FilterLimits) -> bytes:

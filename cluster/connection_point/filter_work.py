@@ -1,6 +1,6 @@
 """How much work the filters of new subscriptions may be, so that nobody's notifications wait for them.
 
-A filter of the usual kind takes some 50 microseconds, the costliest ones that are allowed 10 to 70 milliseconds. A
+A filter of the usual kind takes some 50 microseconds, the costliest ones that are allowed 10 to 250 milliseconds. A
 worker process parses those (`filter_parsing.py`), but it needs a core too, and the matchers have to file the result. So
 there are budgets, in microseconds of work by the second:
 
@@ -8,7 +8,7 @@ there are budgets, in microseconds of work by the second:
     for all clients without one   COSTLY_US_PER_S, for what a filter takes beyond a millisecond
 
 While a budget is overdrawn, the subscriptions of that user have to wait; of clients without a user only those with a
-long filter, as a short one cannot cost much.
+long filter, so that the usual ones are never held up.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ COSTLY_US_PER_S: Final = 50_000
 COSTLY_US_MOST: Final = 125_000
 """At once: ten of the largest normal forms."""
 LONG: Final = 100
-"""Bytes. A shorter filter takes a few milliseconds at the most."""
+"""Bytes. Few shorter filters are costly; those go to the worker too, but without waiting for the budget."""
 
 
 class FilterWork:

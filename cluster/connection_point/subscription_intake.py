@@ -76,6 +76,13 @@ class SubscriptionIntake:
         self._client_departure = client_departure
         self._validity = validity
 
+    def must_wait(self, session: Session, frame: frames.Subscribe) -> bool:
+        """Tell whether the request has to wait for the worker that parses costly filters."""
+        parsing = self._filter_parsing
+        return parsing.has_worker and parsing.must_wait(
+            session, parsing.subscription(session, frame.filter), frame.filter
+        )
+
     def subscribe(self, session: Session, frame: frames.Subscribe) -> int:
         """Check the request and pass it on; return what it cost, in microseconds."""
         if not 0 <= frame.number < 1 << SUBSCRIPTION_BITS:
@@ -83,13 +90,13 @@ class SubscriptionIntake:
         cost = CHANGE_US + len(frame.filter) // 2
         if self._counts_by_parity(session, frame.number):
             cost += len(session.subscriptions.held) // 16
+        job = self._filter_parsing.subscription(session, frame.filter)
+        self._filter_parsing.forget(session.connection)
         merges = Work.merges
         try:
             self._check_count(session, frame.number)
             _check_initial(session, frame)
-            parsed = self._filter_parsing.take(session, frame.filter)
-            merges = Work.merges - parsed.merges  # the cost counts in whichever process it arose
-            accepted = self._accept(session, frame, parsed)
+            accepted = self._accept(session, frame, job.take())
         except RefusedError as error:
             self._refuse(session, frame.request, error)
             return cost

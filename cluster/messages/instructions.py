@@ -56,7 +56,7 @@ class ResumeClient(NamedTuple):
 
 
 class ParseFilter(NamedTuple):
-    """Run a user's `FilterTask` outside the event loop, and answer with FilterParsed."""
+    """Run a user's task (`connection_point/filter_task.py`) outside the event loop, and answer with FilterParsed."""
 
     user: str
     task: Any

@@ -12,22 +12,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.conditions.definition import (
-    check_request,
-    check_subscription,
-    read_definition,
-    shared_definition,
-    shared_name,
-)
+from cluster.conditions.definition import shared_definition, shared_name
 from cluster.config import Config
 from cluster.connection_point.filter_parsing import FilterParsing
 from cluster.connection_point.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.receive_permissions import ReceivePermissions
-from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.records import TURN_US, Connection, Session
 from cluster.connection_point.shared import Shared
-from cluster.errors import FilterError, RefusedError
+from cluster.errors import FilterError
 from cluster.folding.subscription import may_be_shared
-from cluster.language.normalise import Work
 from cluster.messages import COORDINATOR_PEER, ConditionAnswer, ConditionRequest, Definition, Send
 from cluster.users.permission import Permission
 from cluster.wire import frames
@@ -78,30 +71,26 @@ class ConditionRequests:
 
     # Named conditions --------------------------------------------------------------------------------------------
 
-    def is_asking(self, connection: Connection) -> bool:
-        """Tell whether the connection's last request is not answered, so that the next one has to wait."""
-        return connection.number in self._asked
+    def must_wait(self, connection: Connection, frame: frames.Define) -> bool:
+        """Tell whether a request has to wait: for the answer to the last one, for the budget, or for the worker."""
+        if connection.number in self._asked or self._filter_work.must_wait(connection, frame.filter):
+            return True
+        session, parsing = connection.session, self._filter_parsing
+        return session is not None and parsing.must_wait(session, parsing.definition(session, frame), frame.filter)
 
     def define(self, connection: Connection, session: Session, frame: frames.Define) -> None:
         """Check a request and pass it on, or refuse it."""
-        merges = Work.merges
-        try:
-            check_request(frame)
-            definition = Definition("" if frame.action == "list" else frame.name)
-            if frame.action != "list":
-                session.permission.check_defines(frame.name)
-            if frame.action in ("define", "replace"):
-                limits = session.permission.filter_limits(self._limits)
-                definition = read_definition(frame.name, frame.filter, frame.of, limits)
-                check_subscription(replace(definition, receives=session.permission.receives), limits)
-        except (FilterError, RefusedError) as error:
+        merges, error, definition = self._filter_parsing.definition(session, frame).take()
+        self._filter_parsing.forget(connection.number)
+        if error is not None:
             position = error.position if isinstance(error, FilterError) else None
             self._shared.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))
         else:
             self._ask(connection, frame.request, ConditionRequest(0, frame.action, _of(definition, session.permission)))
-        cost = REQUEST_US + MERGE_US * (Work.merges - merges)
-        connection.allowance -= cost
-        self._filter_work.spend(connection, cost)
+        cost = MERGE_US * merges
+        # A debt is paid off in empty rounds, which would spend the worker's time here once more.
+        connection.allowance -= REQUEST_US + (min(cost, TURN_US) if self._filter_parsing.has_worker else cost)
+        self._filter_work.spend(connection, REQUEST_US + cost)
 
     # Shared rules ------------------------------------------------------------------------------------------------
 
@@ -115,7 +104,7 @@ class ConditionRequests:
         if asked is not None and asked.message.definition.receives == session.permission.receives:
             return False
         self.forget(connection)
-        definition = self._filter_parsing.peek(session, frame.filter).shared
+        definition = self._filter_parsing.subscription(session, frame.filter).peek().shared
         if definition is not None:
             self._ask(connection, frame.request, ConditionRequest(0, "define", _of(definition, session.permission)))
             self._filter_work.spend(connection, REQUEST_US)

@@ -1,28 +1,45 @@
 """Costly filters wait for the worker while all else goes on; the worker gives what parsing in place gives."""
 
 import contextlib
+import pickle
 import queue
 
 import pytest
 
 from actors.filter_worker import FilterWorker
 from bench.attacks import costly_filters
+from cluster.config import Config
 from cluster.connection_point.filter_task import FilterTask
 from cluster.language import FilterLimits
-from cluster.messages import COORDINATOR_PEER, ClientClosed, FilterParsed, ParseFilter, Received, Users
+from cluster.messages import (
+    COORDINATOR_PEER,
+    ClientClosed,
+    ConditionRequest,
+    FilterParsed,
+    ParseFilter,
+    Received,
+    Users,
+)
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from cluster.wire.frames import Done, Goodbye, Refused, Subscribe
+from cluster.wire.frames import Define, Done, Goodbye, Refused, Subscribe
 from tests.unit.connection_point.test_limits import asked, edge_for, enter
+from tests.unit.edge import Edge
 
 WIDE = "district == 3 and " + " and ".join(f"(a{number} > 1 or b{number} < 2)" for number in range(6))
 LONG = f"name == '{'x' * 500}'"
+SHORT = "(a > 1 or b > 1 or c > 1 or d > 1 or e > 1 or f > 1) is not true"
+TOO_WIDE = " and ".join(f"(a{number} > 1 or b{number} < 2)" for number in range(11))
+RULE = " then when x > 1 per k"
 
 
 @pytest.fixture
 def edge():
-    """A connection point with a worker that does nothing by itself; `tasks` has what it was given."""
-    edge = edge_for()
+    return with_worker(edge_for())
+
+
+def with_worker(edge):
+    """Give a connection point a worker that does nothing by itself; `tasks` has what it was given."""
     edge.machine.parts.filter_parsing.has_worker = True
     edge.tasks = []
     feed = edge.feed
@@ -36,16 +53,24 @@ def edge():
     return edge
 
 
+def piped(value):
+    return pickle.loads(pickle.dumps(value))
+
+
 def work(edge, *, fails=False):
     user, task = edge.tasks.pop(0)
-    edge.feed(FilterParsed(user, None if fails else task.run()))
+    edge.feed(FilterParsed(user, None if fails else piped(piped(task).run())))
+    settle(edge)
+
+
+def settle(edge):
     for _ in range(20):
         edge.drain()
         edge.confirm_changes()
 
 
 @pytest.mark.parametrize("fails", [False, True])
-@pytest.mark.parametrize("costly", [WIDE, LONG], ids=["wide", "long"])
+@pytest.mark.parametrize("costly", [WIDE, LONG, SHORT], ids=["wide", "long", "short"])
 def test_a_costly_filter_holds_up_its_own_client_alone(edge, costly, fails):
     connection, other = enter(edge), enter(edge, name="2")
     assert asked(edge, connection, costly, "a > 1") == []
@@ -93,6 +118,37 @@ def test_a_client_that_leaves_does_not_keep_its_users_turn(edge):
     while edge.tasks:
         work(edge)
     assert edge.heard(staying) == [Done(0)]
+
+
+def outcome(requests, *, has_worker):
+    """Return a client's answers, what went to matchers and coordinator, the costs, and the number of tasks."""
+    edge = with_worker(Edge(Config()))
+    edge.machine.parts.filter_parsing.has_worker = has_worker
+    connection, sent, costs, tasks = edge.login(), [], [], 0
+    edge.machine.parts.filter_work.spend = lambda _, cost: costs.append(cost)
+    edge.say(connection, *requests)
+    for _ in range(200):
+        for _, message in edge.sent:
+            sent += [message] if isinstance(message, ConditionRequest) else getattr(message, "changes", [])
+        edge.confirm_changes()
+        if edge.tasks:
+            user, task = edge.tasks.pop()
+            edge.feed(FilterParsed(user, piped(piped(task).run())))
+            tasks += 1
+        edge.drain()
+    return sorted(edge.heard(connection), key=lambda one: one.request), sent, costs, tasks
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "tasks"),
+    [("n", "a > 1" + RULE, 0), ("n", WIDE + RULE, 1), ("n", TOO_WIDE + RULE, 1), ("n", LONG, 1), ("?", LONG + RULE, 1)],
+    ids=["cheap", "wide", "too wide", "no rule", "bad name"],
+)
+def test_a_definition_comes_to_the_same_with_the_worker(name, text, tasks):
+    requests = [Define(0, "define", name, text), Subscribe(1, 0, "a > 1", "block")]
+    *in_place, _ = outcome(requests, has_worker=False)
+    assert Done(1) in in_place[0]
+    assert outcome(requests, has_worker=True) == (*in_place, tasks)
 
 
 def comparable(parsed):
