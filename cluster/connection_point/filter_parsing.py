@@ -3,53 +3,34 @@
 A filter is costly if its text or its normal form is large. The second is found by trying it with a low limit. The
 frame with a costly filter waits, and the client's later frames behind it, from ParseFilter until FilterParsed.
 Each user has one task at the worker at a time, so users take turns; clients without a user count as one user.
+
+A filter with `$names` takes two tasks: one reads its text, and one makes the normal form when the values have been put
+in here. A change of context repeats the second (`context/switching.py`).
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final
 
 import msgspec
 
-from cluster.connection_point.filter_task import DefinitionTask, FilterTask, ParsedDefinition, ParsedSubscription
+from cluster.connection_point.filter_task import (
+    DefinitionTask,
+    FilterJob,
+    FilterTask,
+    ParsedDefinition,
+    ParsedSubscription,
+    Task,
+)
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
 from cluster.language import FilterLimits
-from cluster.language.normalise import Work
 from cluster.messages import FilterParsed, ParseFilter
 from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""A filter within both takes two or three milliseconds at most."""
-
-Task = FilterTask | DefinitionTask
-Result = TypeVar("Result", ParsedSubscription, ParsedDefinition)
-
-
-class FilterJob(Generic[Result]):
-    """A task, and its result once there is one. needs_worker: it was found costly, and the worker has not answered."""
-
-    __slots__ = ("_is_counted", "needs_worker", "result", "task")
-
-    def __init__(self, task: Task) -> None:
-        self.task = task
-        self.result: Result | None = None
-        self.needs_worker = False
-        self._is_counted = False
-
-    def peek(self) -> Result:
-        """Return the result; run the task here if there is none."""
-        if self.result is None:
-            self.result, self.needs_worker = cast("Result", self.task.run()), False
-        return self.result
-
-    def take(self) -> Result:
-        """Return the same as `peek`. The first call adds the task's merges to `Work`, wherever and whenever it ran."""
-        if self.result is not None and not self._is_counted:
-            Work.merges += self.result.merges
-        self._is_counted = True
-        return self.peek()
+"""A filter within both takes about a millisecond; the worst that was found takes six."""
 
 
 class FilterParsing:

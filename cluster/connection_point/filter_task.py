@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import copy
+from typing import Generic, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -20,6 +21,8 @@ from cluster.language import Filter, FilterLimits, encode_normal
 from cluster.language.context import names_in
 from cluster.language.filter import read_filter
 from cluster.language.normalise import Work
+from cluster.language.text import template_of_text
+from cluster.language.tree import Tree
 from cluster.messages import Definition
 from cluster.users.permission import Permission
 from cluster.wire.frames import Define
@@ -33,6 +36,7 @@ class ParsedSubscription(NamedTuple):
     filter:      the text before the rule.
     normal_form: for the matchers; empty for a filter with `$names`, whose form depends on its client's context.
     shared:      the condition that runs a shared rule. Then `filter` is the whole text, and there is no `rule`.
+    template:    the tree of the filter, with its `$names` if it has any; None for a shared rule.
     """
 
     merges: int
@@ -41,6 +45,7 @@ class ParsedSubscription(NamedTuple):
     rule: Query | None = None
     normal_form: bytes = b""
     shared: Definition | None = None
+    template: Tree | None = None
 
 
 class FilterTask(NamedTuple):
@@ -59,12 +64,40 @@ class FilterTask(NamedTuple):
                 limits = self.permission.filter_limits(self.limits)
                 shared = shared_definition(self.text, self.permission.receives, limits)
                 return ParsedSubscription(Work.merges - before, None, self.text, None, shared_form(shared), shared)
-            form = b""
-            if not names_in(filter):
-                form = permitted_form(read_filter(filter, self.limits), self.permission, self.limits)
+            if names_in(filter):
+                template, form = template_of_text(filter, self.limits), b""
+            else:
+                read = read_filter(filter, self.limits)
+                template, form = read.tree, permitted_form(read, self.permission, self.limits)
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)
-        return ParsedSubscription(Work.merges - before, None, filter, rule, form)
+        return ParsedSubscription(Work.merges - before, None, filter, rule, form, None, template)
+
+
+class NormalisedTree(NamedTuple):
+    """What a tree comes to. The fields are as in ParsedSubscription."""
+
+    merges: int
+    error: FilterError | None = None
+    normal_form: bytes = b""
+
+
+class TreeTask(NamedTuple):
+    """A filter with values in place of its `$names`, and all else that its normal form depends on."""
+
+    tree: Tree
+    permission: Permission
+    limits: FilterLimits
+
+    def run(self) -> NormalisedTree:
+        """Work out the normal form of the tree together with the permission."""
+        before = Work.merges
+        try:
+            form = encode_normal(self.permission.joined(self.tree, self.limits))
+        except FilterError as error:
+            # A subscription keeps this result, and a traceback or cause would keep the half-made normal form with it.
+            return NormalisedTree(Work.merges - before, copy.copy(error))
+        return NormalisedTree(Work.merges - before, None, form)
 
 
 class ParsedDefinition(NamedTuple):
@@ -97,6 +130,35 @@ class DefinitionTask(NamedTuple):
         except (FilterError, RefusedError) as error:
             return ParsedDefinition(Work.merges - before, error)
         return ParsedDefinition(Work.merges - before, None, definition)
+
+
+Task = FilterTask | TreeTask | DefinitionTask
+Result = TypeVar("Result", ParsedSubscription, NormalisedTree, ParsedDefinition)
+
+
+class FilterJob(Generic[Result]):
+    """A task, and its result once there is one. needs_worker: it was found costly, and the worker has not answered."""
+
+    __slots__ = ("_is_counted", "needs_worker", "result", "task")
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.result: Result | None = None
+        self.needs_worker = False
+        self._is_counted = False
+
+    def peek(self) -> Result:
+        """Return the result; run the task here if there is none."""
+        if self.result is None:
+            self.result, self.needs_worker = cast("Result", self.task.run()), False
+        return self.result
+
+    def take(self) -> Result:
+        """Return the same as `peek`. The first call adds the task's merges to `Work`, wherever and whenever it ran."""
+        if self.result is not None and not self._is_counted:
+            Work.merges += self.result.merges
+        self._is_counted = True
+        return self.peek()
 
 
 def permitted_form(filter: Filter, permission: Permission, limits: FilterLimits) -> bytes:

@@ -110,6 +110,7 @@ class Parts:
             journal,
             validity,
             self.filter_work,
+            parsing,
             departure,
             folds,
         )

@@ -79,7 +79,7 @@ class ReceivePermissions:
         assert form is not None, "a closed subscription"
         if session.context_filters is not None and number in session.context_filters.by_number:
             exact = Filing(session.context_filters.exact(number))
-            return encode_normal(exact.form(EVERYTHING_ALLOWED, self.limits) or NOTHING)
+            return exact.form(EVERYTHING_ALLOWED, self.limits) or encode_normal(NOTHING)
         if session.permission.unrestricted_receive and not shared_name(form):
             return form
         try:

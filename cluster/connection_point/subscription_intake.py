@@ -79,8 +79,11 @@ class SubscriptionIntake:
     def must_wait(self, session: Session, frame: frames.Subscribe) -> bool:
         """Tell whether the request has to wait for the worker that parses costly filters."""
         parsing = self._filter_parsing
-        return parsing.has_worker and parsing.must_wait(
-            session, parsing.subscription(session, frame.filter), frame.filter
+        if not parsing.has_worker:
+            return False
+        job = parsing.subscription(session, frame.filter)
+        return parsing.must_wait(session, job, frame.filter) or self._contexts.must_wait(
+            session, frame.number, job.peek()
         )
 
     def subscribe(self, session: Session, frame: frames.Subscribe) -> int:
@@ -145,7 +148,7 @@ class SubscriptionIntake:
             raise FilterError("a subscription that has had $names cannot become shared: open a new one")
         if parsed.rule is not None:
             self._folds.check(session, frame.number)
-        with_names = self._contexts.read(session, frame.number, parsed.filter)
+        with_names = self._contexts.read(session, frame.number, parsed)
         normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
         if session.durable is not None and queue_policy not in DURABLE_POLICIES:
             raise PolicyError(f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}")

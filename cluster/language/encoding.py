@@ -15,11 +15,19 @@ from cluster.language.normal import ANY_KIND, Interval, Kinds, Near, NormalForm,
 
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(NormalForm)
+_CONJUNCTIONS = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 def encode_normal(form: NormalForm) -> bytes:
     """Return the normal form as msgpack."""
     return _ENCODER.encode(form)
+
+
+def encoded_disjunction(forms: list[bytes]) -> bytes:
+    """Return the conjunctions of one or more encoded normal forms as one, without decoding their atoms."""
+    if len(forms) == 1:
+        return forms[0]
+    return _ENCODER.encode([conjunction for form in forms for conjunction in _CONJUNCTIONS.decode(form)])
 
 
 def decode_normal(data: bytes) -> NormalForm:

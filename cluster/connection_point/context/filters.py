@@ -8,20 +8,23 @@ the exact values. Subscriptions share equal predicates, so a step of a client wh
 from __future__ import annotations
 
 import contextlib
+import copy
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 
+from cluster.connection_point.filter_task import FilterJob, NormalisedTree, TreeTask
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.errors import FilterError
 from cluster.language import FilterLimits, encode_normal
 from cluster.language.context import Context, OpenPredicate, filled, names_in, names_of, open_predicates, widest
+from cluster.language.encoding import encoded_disjunction
 from cluster.language.evaluate import evaluate
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.normal import NOTHING, NormalForm
+from cluster.language.normal import NOTHING
 from cluster.language.slack import with_slack
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
@@ -48,34 +51,34 @@ class SharedPredicate:
 
 
 class Filing:
-    """A bound filter, and its normal form together with the permission that was last asked about."""
+    """A bound filter, and its encoded normal form together with the permission that was last asked about."""
 
-    __slots__ = ("_form", "_permission", "_tree")
+    __slots__ = ("_job", "_tree")
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
-        self._permission: Permission | None = None
-        self._form: NormalForm = ()
+        self._job: FilterJob[NormalisedTree] | None = None
 
-    def checked_form(self, permission: Permission, limits: FilterLimits) -> NormalForm:
+    def job(self, permission: Permission, limits: FilterLimits) -> FilterJob[NormalisedTree]:
+        """Return the job that makes the normal form, so that the worker can do it before the form is needed."""
+        if self._job is None or self._job.task.permission is not permission:
+            self._job = FilterJob(TreeTask(self._tree, permission, limits))
+        return self._job
+
+    def checked_form(self, permission: Permission, limits: FilterLimits) -> bytes:
         """Return the normal form, empty if nothing can match. Raises FilterError if it is over a limit."""
-        if permission is not self._permission:
-            try:
-                self._form = permission.joined(self._tree, limits)
-            except FilterError as error:
-                if error.limit is not None:
-                    raise
-                self._form = ()
-            self._permission = permission
-        return self._form
+        _, error, form = self.job(permission, limits).take()
+        if error is not None and error.limit is not None:
+            raise copy.copy(error)  # the job's own would gather tracebacks
+        return form
 
-    def form(self, permission: Permission, limits: FilterLimits) -> NormalForm:
+    def form(self, permission: Permission, limits: FilterLimits) -> bytes:
         """Return the normal form; if a new permission has made it too large, that of the permission alone."""
         with contextlib.suppress(FilterError):
             return self.checked_form(permission, limits)
         with contextlib.suppress(FilterError):
-            return permission.joined(None, limits)
-        return ()
+            return encode_normal(permission.joined(None, limits))
+        return b""
 
 
 @dataclass(slots=True, eq=False)
@@ -98,7 +101,25 @@ class ContextFilter:
 
     def filed_form(self, permission: Permission, limits: FilterLimits) -> bytes:
         """Return what the matchers are to hold."""
-        return encode_normal(sum((one.form(permission, limits) for one in self.filings), ()) or NOTHING)
+        forms = [form for one in self.filings if (form := one.form(permission, limits))]
+        return encoded_disjunction(forms) if forms else encode_normal(NOTHING)
+
+
+@dataclass(slots=True)
+class ProposedFilter:
+    """A filter that is bound and not checked yet. any_context: what it matches with any values, if that was needed."""
+
+    filter: ContextFilter
+    any_context: Filing | None = None
+
+    def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
+        """Yield the jobs that check the filter; the last one decides. Going on past a job that is not done runs it."""
+        job = self.filter.filings[0].job(permission, limits)
+        yield job
+        error = job.peek().error
+        if error is not None and error.limit is None:  # nothing matches with the present values
+            self.any_context = self.any_context or Filing(widest(self.filter.template))
+            yield self.any_context.job(permission, limits)
 
 
 class ContextFilters:
@@ -109,6 +130,7 @@ class ContextFilters:
     changes:    numbers of changes of these subscriptions that the matchers may not have confirmed, ascending.
     changed_us: when the context last changed, microseconds since 1970.
     _exact:     by number, the filters that have been bound since then.
+    _proposed:  the filter of the client's next Subscribe; dropped when values or shared predicates change.
     _refiled:   subscriptions whose hits may be missing for publications that were taken in up to `_refiled_us`.
     _had:       (number, publisher, instance, sequence) of what subscriptions in `valid` have got, the oldest first.
     """
@@ -122,6 +144,7 @@ class ContextFilters:
         self.changes: deque[int] = deque()
         self.changed_us = 0
         self._exact: dict[int, Tree] = {}
+        self._proposed: ProposedFilter | None = None
         self._refiled: set[int] = set()
         self._refiled_us = 0
         self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
@@ -142,12 +165,19 @@ class ContextFilters:
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
+    def proposed(self, template: Tree) -> ProposedFilter:
+        """Return the template bound to the values in force, and keep it for `checked`. Raises FilterError."""
+        if self._proposed is None or self._proposed.filter.template is not template:
+            self._proposed = ProposedFilter(self._filter_of(template, slack=True))
+        return self._proposed
+
     def checked(self, template: Tree, permission: Permission, limits: FilterLimits) -> ContextFilter:
         """Return the filter for `add`. Raises FilterError, also if it cannot match in any context."""
-        filter = self._filter_of(template, slack=True)
-        if not filter.filings[0].checked_form(permission, limits):
-            permission.joined(widest(template), limits)
-        return filter
+        proposed, self._proposed = self.proposed(template), None
+        *_, last = (job.take() for job in proposed.jobs(permission, limits))
+        if last.error is not None:
+            raise last.error
+        return proposed.filter
 
     def _filter_of(self, template: Tree, *, slack: bool) -> ContextFilter:
         filter = ContextFilter(template, [])
@@ -177,6 +207,7 @@ class ContextFilters:
         filter = self.by_number.pop(number, None)
         if filter is None:
             return
+        self._proposed = None
         self._exact.pop(number, None)
         self._refiled.discard(number)
         for one in set(filter.predicates):
@@ -197,6 +228,7 @@ class ContextFilters:
         for one, tree in exact.items():
             one.exact, one.filed = tree, filed.get(one, one.filed)
         self._exact = {}
+        self._proposed = None
         self.changed_us = now_us
 
     def distrust(self, numbers: Iterable[int], until_us: int) -> None:

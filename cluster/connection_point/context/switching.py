@@ -28,6 +28,8 @@ from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_departure import ClientDeparture
 from cluster.connection_point.context.barrier import MatcherBarrier
 from cluster.connection_point.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
+from cluster.connection_point.filter_parsing import FilterParsing
+from cluster.connection_point.filter_task import ParsedSubscription
 from cluster.connection_point.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
@@ -37,11 +39,9 @@ from cluster.connection_point.valid.initial import Initial, frame_of
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
 from cluster.language import FilterLimits
-from cluster.language.context import changed_context, names_in
-from cluster.language.filter import read_filter
+from cluster.language.context import changed_context
 from cluster.language.normalise import Work
 from cluster.language.slack import is_within_slack, with_slack
-from cluster.language.text import template_of_text
 from cluster.language.tree import Scalar, Tree
 from cluster.messages import Again
 from cluster.messages.ids import SESSION_MASK
@@ -95,6 +95,7 @@ class ContextSwitching:
         journal: Journal,
         validity: Validity,
         filter_work: FilterWork,
+        filter_parsing: FilterParsing,
         client_departure: ClientDeparture,
         folds: Folds,
     ) -> None:
@@ -105,21 +106,28 @@ class ContextSwitching:
         self._journal = journal
         self._validity = validity
         self._filter_work = filter_work
+        self._filter_parsing = filter_parsing
         self._client_departure = client_departure
         self._folds = folds
         self._busy: dict[int, ContextRequests] = {}
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
-    def read(self, session: Session, number: int, text: str) -> ContextFilter | None:
+    def must_wait(self, session: Session, number: int, parsed: ParsedSubscription) -> bool:
+        """Tell whether `read` has to wait for the worker that parses costly filters."""
+        template = _template_of(session, number, parsed)
+        if template is None:
+            return False
+        try:
+            jobs = _filters_of(session).proposed(template).jobs(session.permission, self._limits)
+        except FilterError:
+            return False  # `read` raises it again
+        return any(self._filter_parsing.must_wait(session, job, parsed.filter) for job in jobs)
+
+    def read(self, session: Session, number: int, parsed: ParsedSubscription) -> ContextFilter | None:
         """Return a subscription's new filter, for `open`; None if it needs no check here. Raises FilterError."""
-        if names_in(text):
-            template = template_of_text(text, self._limits)
-        elif session.context_filter(number) is not None:
-            template = read_filter(text, self._limits).tree
-        else:
-            return None
-        return _filters_of(session).checked(template, session.permission, self._limits)
+        template = _template_of(session, number, parsed)
+        return None if template is None else _filters_of(session).checked(template, session.permission, self._limits)
 
     def open(self, session: Session, number: int, filter: ContextFilter, *, valid: bool, again: bool) -> None:
         """Put a filter in force that has just been sent to the matchers.
@@ -268,8 +276,13 @@ class ContextSwitching:
     def _normalise(self, session: Session, number: int, filing: Filing) -> Iterator[int]:
         """Work out a filing's normal form, within the user's budget for filters. Raises FilterError."""
         connection = None if session.connection is None else self._shared.connections[session.connection]
-        while connection is not None and self._filter_work.must_wait(connection, session.spelling(number)):
+        text, parsing = session.spelling(number), self._filter_parsing
+        while connection is not None and self._filter_work.must_wait(connection, text):
             yield WAIT
+        cost = TURN_US  # for finding out that the filter is costly
+        while not parsing.is_ready(filing.job(session.permission, self._limits), text):
+            yield cost
+            cost = WAIT
         merges = Work.merges
         try:
             filing.checked_form(session.permission, self._limits)
@@ -358,6 +371,11 @@ class ContextSwitching:
     def _answer(self, session: Session, connection: int | None, answer: Done | Refused) -> None:
         if connection == session.connection:
             self._shared.write(session, answer)
+
+
+def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:
+    """Return the tree of a subscription's new filter if that has `$names`, or an earlier one had; otherwise None."""
+    return parsed.template if not parsed.normal_form or session.context_filter(number) is not None else None
 
 
 def _filters_of(session: Session) -> ContextFilters:

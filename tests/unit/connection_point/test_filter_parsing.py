@@ -11,6 +11,7 @@ from bench.attacks import costly_filters
 from cluster.config import Config
 from cluster.connection_point.filter_task import FilterTask
 from cluster.language import FilterLimits
+from cluster.language.normalise import Work
 from cluster.messages import (
     COORDINATOR_PEER,
     ClientClosed,
@@ -22,7 +23,7 @@ from cluster.messages import (
 )
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from cluster.wire.frames import Define, Done, Goodbye, Refused, Subscribe
+from cluster.wire.frames import Define, Done, Goodbye, Refused, SetContext, Subscribe
 from tests.unit.connection_point.test_limits import asked, edge_for, enter
 from tests.unit.edge import Edge
 
@@ -149,6 +150,72 @@ def test_a_definition_comes_to_the_same_with_the_worker(name, text, tasks):
     *in_place, _ = outcome(requests, has_worker=False)
     assert Done(1) in in_place[0]
     assert outcome(requests, has_worker=True) == (*in_place, tasks)
+
+
+@pytest.mark.parametrize(
+    ("text", "answers", "tasks"),
+    [
+        ("z > $v", [Done, Done], 0),
+        (f"{WIDE} and z > $v", [Done, Done], 2),
+        (f"{LONG} and z > $v", [Done, Done], 3),
+        (f"{WIDE} and z > $unset", [Done, Done], 1),
+        (f"{TOO_WIDE} and z > $v", [Refused, Done], 1),
+        (f"{TOO_WIDE} and z > $unset", [Refused, Done], 1),
+        (f"{LONG} and name == 'y' and z > $v", [Refused, Done], 3),
+        (f"{LONG} and z > $v and", [Refused, Done], 1),
+        (f"{WIDE} and z contains $v", [Refused, Done], 0),
+        (f"(z > 5 and z < $v and {TOO_WIDE}) or y > 1", [Done, Refused], 1),
+    ],
+    ids=range(10),
+)
+def test_names_come_to_the_same_with_the_worker(text, answers, tasks):
+    requests = [SetContext(0, {"v": 1}), Subscribe(1, 0, text, "block"), SetContext(2, {"v": 9})]
+    *in_place, _ = outcome(requests, has_worker=False)
+    assert list(map(type, in_place[0])) == [Done, *answers]
+    assert outcome(requests, has_worker=True) == (*in_place, tasks)
+
+
+def test_an_update_that_takes_the_names_away_goes_to_the_worker():
+    requests = [Subscribe(0, 0, "z > $v", "block"), Subscribe(1, 0, WIDE, "block")]
+    assert outcome(requests, has_worker=True) == (*outcome(requests, has_worker=False)[:3], 2)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_costly_change_of_context_holds_up_its_own_client_alone(edge, fails):
+    connection, other = enter(edge), enter(edge, name="2")
+    asked(edge, connection, f"{WIDE} and z > $v")
+    work(edge)
+    edge.say(connection, SetContext(1, {"v": 1}), Subscribe(2, 1, "a > 1", "block"))
+    merges = Work.merges
+    settle(edge)
+    assert (edge.heard(connection), Work.merges) == ([Done(0)], merges)
+    assert asked(edge, other, "a > $v") == [Done(0)]
+    work(edge, fails=fails)
+    assert edge.heard(connection) == [Done(1), Done(2)]
+
+
+def test_a_result_from_before_a_change_of_context_is_not_used(edge):
+    connection = enter(edge)
+    edge.say(connection, SetContext(9, {"v": "former"}))
+    asked(edge, connection, f"{WIDE} and z == $v")
+    session = edge.machine.parts.shared.connections[connection].session
+    edge.machine.parts.contexts.set_context(session, SetContext(8, {"v": "later"}))  # as one that had been waiting
+    while edge.tasks:
+        work(edge)
+    assert b"later" in session.subscriptions.held[0].normal_form
+
+
+def test_a_change_of_context_follows_a_permission_that_changes_meanwhile(edge):
+    connection = enter(edge)
+    asked(edge, connection, f"{WIDE} and z > $v")
+    work(edge)
+    edge.say(connection, SetContext(1, {"v": 1}))
+    narrower = UsersDocument({"one": Role(receive="granted == 4")}, {"pza": User(role="one", certificate="pza")})
+    edge.feed(Received(COORDINATOR_PEER, Users(2, encode(narrower))))
+    while edge.tasks:
+        work(edge)
+    assert edge.heard(connection) == [Done(0), Done(1)]
+    assert b"granted" in edge.machine.parts.shared.connections[connection].session.subscriptions.held[0].normal_form
 
 
 def comparable(parsed):
