@@ -49,6 +49,8 @@ class ClientRequests:
             return self._shared.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.Define):
             return parts.condition_requests.must_wait(connection, frame)
+        if isinstance(frame, frames.EndTurn) and connection.is_mqtt:
+            return frame.cost_us > 0 and parts.filter_work.must_wait(connection, None)
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Unpublish):
@@ -124,6 +126,12 @@ class ClientRequests:
                 connection.allowance -= parts.folds.tell_again(session, frame)
             case frames.KeepIdentifiers() | frames.SetWill() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
+            case frames.EndTurn(request, cost_us):
+                if not connection.is_mqtt:
+                    raise Refusal("malformed", "EndTurn is for MQTT")
+                connection.allowance -= TURN_US
+                parts.filter_work.spend(connection, cost_us)
+                self._shared.write(session, frames.Done(request))
             case frames.Pong():
                 parts.connections.pong(connection, session)
             case frames.Goodbye(end_session, expires_s):

@@ -58,13 +58,13 @@ class FilterWork:
             found = self._users[user] = limit, bucket
         return found[1]
 
-    def must_wait(self, connection: Connection, filter: str) -> bool:
-        """Tell whether the subscription has to wait until there is time for its filter."""
+    def must_wait(self, connection: Connection, filter: str | None) -> bool:
+        """Tell whether a request has to wait until there is time for its filter. None counts as a long filter."""
         bucket = self._bucket(connection)
         waits = (
             bucket is not None
             and bucket.refill(self._shared.now_ms) < 0
-            and (bucket is not self._others or len(filter) > LONG)
+            and (bucket is not self._others or filter is None or len(filter) > LONG)
         )
         if waits:
             self._waiting.add(connection.number)

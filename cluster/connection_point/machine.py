@@ -147,8 +147,8 @@ class ConnectionPoint:
         out = self._turn()
         if self._mqtt.is_busy:
             out = self._mqtt.carry(out)
-            if type(event) is Drained and parts.notification_writer.has_more():
-                out.append(Again())  # what is written with QoS 0 frees credit at once, without a word of the client
+            if type(event) is Drained and (parts.notification_writer.has_more() or self._turns.has_more()):
+                out.append(Again())  # MQTT connections free credit and make requests without a word of their client
         return out
 
     def _turn(self) -> list[Instruction]:

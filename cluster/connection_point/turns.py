@@ -161,11 +161,15 @@ class Turns:
                 before = connection.allowance
                 self.work(connection)
                 left -= before - connection.allowance
-        if any(
+        if self.has_more():
+            self._shared.out.append(Again())
+
+    def has_more(self) -> bool:
+        """Tell whether some client's frames wait for nothing but the next round."""
+        return any(
             connection.full_ms is None and not connection.waits and not connection.awaits_login
             for connection in self._behind.values()
-        ):
-            self._shared.out.append(Again())
+        )
 
     def unpark(self) -> None:
         """Try the frames again that wait for a filter, as time has passed or the worker is done."""

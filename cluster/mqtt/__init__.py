@@ -17,6 +17,7 @@ publishing   PUBLISH -> Publish, and acknowledgements back
 plain_reading        the usual PUBLISH of a device -> a publication, at less cost
 receipts     QoS 2 from the client, over the connections of a kept session
 subscribing  SUBSCRIBE -> Subscribe, and answers back
+portions     how much text of subscriptions is read before other clients have their turn
 delivering   Notify -> PUBLISH
 plain_delivery       the same for the usual notifications, at less cost
 rule_results the message for what a subscription's rule tells

@@ -136,6 +136,7 @@ class MqttConnection:
     keeps:    its session is to outlive the connection.
     _kept_s:  for how long, without a connection; 0 for not at all.
     _welcomed, _listed: the Welcome of a kept session, and how many of its subscriptions are still to come.
+    _resumed: those that have come and are not read yet. _deferred: frames that wait until they are, else None.
     _identifiers: what a kept session has stored, until the client is let in.
     _waiting: packets that wait: for Welcome, or for credit.
     _is_idle: the client is logged in, no packet waits, and none is incomplete.
@@ -166,6 +167,7 @@ class MqttConnection:
         self._identifiers = _NO_IDENTIFIERS
         self._waiting: deque[Packet | BrokenStream] = deque()
         self._resumed: list[tuple[int, str]] = []
+        self._deferred: list[ServerFrame] | None = None
         self._kept_s = 0
         self._heard: TickTime | None = None
         self._partial_ms: int | None = None
@@ -343,7 +345,9 @@ class MqttConnection:
         """Take a frame for the client."""
         if self.link.is_over:
             return
-        if isinstance(frame, Notify):
+        if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
+            self._deferred.append(frame)
+        elif isinstance(frame, Notify):
             self._delivering.notify(frame)
         elif isinstance(frame, Acknowledged):
             self._publishing.acknowledged(frame)
@@ -353,6 +357,7 @@ class MqttConnection:
             self._publishing.done(frame.request)
             self._subscribing.done(frame.request)
             self._exchanges.stored(frame.request)
+            self._see_welcomed()
         elif isinstance(frame, Refused):
             self._publishing.done(frame.request, frame.reason)
             self._subscribing.refused(frame)
@@ -376,10 +381,20 @@ class MqttConnection:
         self._work()
 
     def _see_welcomed(self) -> None:
-        """Let the client in, if all that its session holds is known."""
-        if self._welcomed is not None and self._listed <= 0:
-            frame, self._welcomed = self._welcomed, None
-            self._welcome(frame)
+        """Let the client in, if all that its session holds is known and read."""
+        if self._welcomed is None or self._listed > 0:
+            return
+        assert self._connect is not None, "Welcome before Hello"
+        if not self._connect.clean_start:
+            self._subscribing.resume_some(self._resumed)
+            if self._resumed:
+                self._deferred = self._deferred or []
+                return
+        welcome, deferred = self._welcomed, self._deferred or []
+        self._welcomed = self._deferred = None
+        self._welcome(welcome)
+        for frame in deferred:
+            self.told(frame)
 
     def _welcome(self, frame: Welcome) -> None:
         assert self._connect is not None, "Welcome before Hello"
@@ -389,10 +404,7 @@ class MqttConnection:
         self._connect = msgspec.structs.replace(self._connect, password=None)
         self.hello = msgspec.structs.replace(self.hello, password="")
         present = frame.resumed and not self._connect.clean_start
-        if present:
-            for number, text in self._resumed:
-                self._subscribing.resume(number, text)
-        else:
+        if not present:
             self._subscribing.clear(number for number, _ in self._resumed)
         self._resumed.clear()
         self.link.client_id = frame.client_id or self.link.client_id

@@ -31,6 +31,7 @@ from cluster.mqtt.packets import (
     UnsubackPacket,
     UnsubscribePacket,
 )
+from cluster.mqtt.portions import Portions, portion_size
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS
@@ -56,8 +57,6 @@ _CARRIED = " or not true and mqtt == "
 
 UNANSWERED = 100
 """Requests to the connection point; beyond them, the client's next packet waits."""
-PORTION = 100
-"""Topic filters of one SUBSCRIBE that are read in one go, in about 3 ms. The others wait like a next packet."""
 
 
 class Held(msgspec.Struct, eq=False):
@@ -125,6 +124,7 @@ class Subscribing:
     def __init__(self, link: Link, settings: Settings) -> None:
         self._link = link
         self._settings = settings
+        self._portions = Portions(link)
         self._next = 0
         self.is_kept = False
         self.by_number: dict[int, Held] = {}
@@ -136,8 +136,8 @@ class Subscribing:
 
     @property
     def is_full(self) -> bool:
-        """Whether so many requests are underway that the next packet has to wait."""
-        return len(self._asked) + len(self._closing) > UNANSWERED
+        """Whether the next packet has to wait, for answers to requests or for the client's next turn."""
+        return len(self._asked) + len(self._closing) > UNANSWERED or self._portions.must_wait
 
     def below_system_topics(self) -> list[Held]:
         """Return the subscriptions to the broker's own figures."""
@@ -159,9 +159,9 @@ class Subscribing:
             return True
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
         while len(answer.reasons) < count:
-            if len(self._asked) + len(self._closing) > UNANSWERED:
-                return False
             self._open_portion(answer, packet, where)
+            if self._portions.must_wait and len(answer.reasons) < count:
+                return False
         self._unfinished = None
         answer.missing -= 1
         self._write(answer)
@@ -169,7 +169,10 @@ class Subscribing:
 
     def _open_portion(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
         """Open the next subscriptions of a packet; none of them if one breaks MQTT's rules."""
-        portion = packet.requests[len(answer.reasons) : len(answer.reasons) + PORTION]
+        requests, first = packet.requests, len(answer.reasons)
+        where_length = sum(len(value) for _, value in where)
+        size = portion_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
+        portion = requests[first : first + size]
         properties = Properties(user_property=where)
         read: list[TopicSubscription | FilterError | None] = []
         for one in portion:
@@ -184,16 +187,13 @@ class Subscribing:
             if asked is None:
                 answer.reasons.append(Reason.QUOTA_EXCEEDED)
                 continue
-            missing = answer.missing
             answer.reasons.append(Reason(options.qos))
             if isinstance(asked, FilterError):
                 answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
                 answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
             else:
                 self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
-            if answer.missing == missing and len(packet.requests) > PORTION:
-                # Only requests wait for the client's turn, so a text that needs none gets one that does nothing.
-                self._close(self._new_number(is_second=True))
+        self._portions.count(len(one.topic_filter) + where_length for one in portion)
 
     def _read(self, text: str, properties: Properties) -> TopicSubscription:
         return read_subscription(text, properties, where=self._settings.where, limits=self._settings.filters)
@@ -253,23 +253,25 @@ class Subscribing:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Close subscriptions. Raises ViolationError for a text that can be none."""
+        """Close subscriptions. Raises ViolationError for a text that can be none; one portion is checked."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[Held]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():
             for text in held.asked.ended_by:
                 if text in named:
                     named[text].append(held)
+        checked = portion_size(map(len, packet.topic_filters))
         for text in packet.topic_filters:
             ended = [held for held in named.pop(text, ()) if held.asked.text in self.by_text]
             answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
-            if not ended:
+            if not ended and len(answer.reasons) <= checked:
                 with suppress(FilterError):
                     self._read(text, NO_PROPERTIES)
             for held in ended:
                 del self.by_text[held.asked.text]
                 self._close(held.number, answer)
                 self._close(self._seconds.pop(held.asked.text, None), answer)
+        self._portions.count(map(len, packet.topic_filters[:checked]))
         self._write(answer)
 
     def _close(self, number: int | None, answer: _Answer | None = None) -> None:
@@ -284,6 +286,7 @@ class Subscribing:
 
     def done(self, request: int) -> None:
         """Take the end of a request."""
+        self._portions.done(request)
         closed = self._closing.pop(request, None)
         if closed is not None:
             self.by_number.pop(closed, None)
@@ -318,6 +321,16 @@ class Subscribing:
         answer.explanation = answer.explanation or f"{held.asked.text}: {frame.reason}"
         answer.missing -= 1
         self._write(answer)
+
+    def resume_some(self, stored: list[tuple[int, str]]) -> None:
+        """Take up a kept session's subscriptions until the turn ends, and remove them from the list."""
+        count = 0
+        while count < len(stored) and not self._portions.must_wait:
+            number, text = stored[count]
+            self.resume(number, text)
+            self._portions.count([len(text) // 2], is_free=True)  # the client's own text is about half of it
+            count += 1
+        del stored[:count]
 
     def resume(self, number: int, text: str) -> None:
         """Take up a subscription of a kept session. text: its filter, as it was asked for."""

@@ -93,9 +93,11 @@ def read_subscription(
             raise FilterError("a filter behind a ? needs topics before it; # are all")
         conditions.append(_behind_topics(behind, limits))
     check_topic_filter(asked)
-    for name, value in properties.user_property:
-        if name == WHERE_PROPERTY:
-            conditions.append(_filter_and_rule(value, limits))
+    values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
+    longest = 2 * limits.text_bytes  # their common filter has the limit itself, but may be written more briefly
+    if len(values) > 1 and sum(map(len, values)) > longest:
+        raise FilterError(f"all {WHERE_PROPERTY} together have more than {longest} characters", limit=longest)
+    conditions += [_filter_and_rule(value, limits) for value in values]
     rules = [rule for _, rule in conditions if rule]
     _check_combination(asked, group, rules)
     joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _ in conditions)])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import tracemalloc
 from collections import defaultdict
-from unittest.mock import Mock
 
 import pytest
 
@@ -23,7 +22,6 @@ from cluster.messages import (
     Peer,
     Tick,
 )
-from cluster.mqtt import subscribing
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import Link
@@ -32,7 +30,6 @@ from cluster.mqtt.packets import (
     Properties,
     PubackPacket,
     PublishPacket,
-    SubackPacket,
     SubscribePacket,
     TopicRequest,
     Will,
@@ -222,30 +219,6 @@ def test_a_sweep_visits_what_stays_once_a_second_in_even_portions():
     assert max(map(len, portions)) == 501
     assert [number for portion in portions for number in portion] == list(range(9999))
     assert list(sweep.portion(1000)) == list(table)
-
-
-@pytest.mark.parametrize(
-    ("text", "reasons", "read_most"),
-    [("t/{}", (0,) * 499 + (0x97,) * 2501, 800), ("t/{}?x >", (0x8F,) * 3000, 3001), ("t", (0,) * 3000, 3001)],
-    ids=["too many", "wrong", "repeated"],
-)
-def test_a_long_subscribe_is_read_in_portions(text, reasons, read_most, monkeypatch):
-    fleet, read = Fleet(1, limits=ClientLimits(subscriptions=500)), Mock(wraps=subscribing.read_subscription)
-    fleet.send({1: SubscribePacket(1, (TopicRequest("old", 0),))})
-    fleet.settle()
-    monkeypatch.setattr(subscribing, "read_subscription", read)
-    requests = [TopicRequest(text.format(number), 0, retain_handling=2) for number in range(3000)]
-    fleet.send({1: SubscribePacket(2, (*requests, TopicRequest("old", 1)))})
-    fleet.send({1: PublishPacket("old", b"1")})
-    before = 0
-    while fleet.assembly.touched or fleet.assembly.lanes:
-        assert read.call_count - before <= 4 * subscribing.PORTION
-        before = read.call_count
-        fleet.step()
-    fleet.wait(5000)
-    assert [answer.reasons for answer in fleet.got(1, SubackPacket)] == [(0,), (*reasons, 1)]
-    assert read.call_count <= read_most
-    assert len(fleet.got(1)) == 1
 
 
 def test_the_topics_with_an_alias_are_bounded():

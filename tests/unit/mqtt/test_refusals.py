@@ -81,12 +81,14 @@ def test_who_subscribes_faster_than_it_is_answered_has_to_wait() -> None:
     connection.take()
     many = [SubscribePacket(number, (TopicRequest(f"air/{number}"),)) for number in range(1, 1001)]
     connection.received(b"".join(encode(packet, 5) for packet in many), 1)
-    asked = [frame for frame in connection.take()[0] if isinstance(frame, frames.Subscribe)]
+    *asked, end_turn = connection.take()[0]
+    connection.told(frames.Done(end_turn.request))
+    asked += connection.take()[0]
     assert len(asked) == UNANSWERED + 1
     assert connection.is_behind
     while asked:
         connection.told(frames.Done(asked.pop(0).request))
-        asked += [frame for frame in connection.take()[0] if isinstance(frame, frames.Subscribe)]
+        asked += connection.take()[0]
     assert len(connection._subscribing.by_text) == 1000
     assert not connection.is_behind
 
@@ -108,16 +110,17 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
 def test_unsubscribing_from_many_topics_takes_linear_time() -> None:
     connection = connected(ConnectPacket(version=5, client_id="a"))
     connection.told(welcome())
+    connection.take()
     texts = [f"air/{number}?x > 1" for number in range(4000)]
     began_s = time.thread_time()
     connection.received(encode(SubscribePacket(1, tuple(map(TopicRequest, texts))), 5), 1)
-    for request in range(len(texts)):
-        connection.told(frames.Done(request + 1))
-    connection.take()
+    while asked := connection.take()[0]:
+        for frame in asked:
+            connection.told(frames.Done(frame.request))
     subscribed_s = time.thread_time()
     connection.received(encode(UnsubscribePacket(2, ("air/0", *texts, texts[1])), 5), 1)
     assert time.thread_time() - subscribed_s < 3 * (subscribed_s - began_s)  # with room for the garbage collector
-    assert len(connection.take()[0]) == len(texts)
+    assert sum(isinstance(frame, frames.Unsubscribe) for frame in connection.take()[0]) == len(texts)
 
 
 def test_a_will_has_no_topic_of_the_broker() -> None:
