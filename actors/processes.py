@@ -22,6 +22,8 @@ FAILED_EXIT = 70
 """The exit status of a process whose machine raised (EX_SOFTWARE)."""
 HEAP_BLOCK_BYTES, HEAP_KEPT_BYTES = 4 << 20, 12 << 20
 """The largest block that comes from the heap, and how much of the heap may stay free: some copies of a frame."""
+HEAP_READY_MEGABYTES = 6
+"""So much of the heap is written to at the start. Otherwise all clients wait for it with the first large frame."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
@@ -68,6 +70,8 @@ def _keep_heap() -> None:
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES)
         mallopt(_M_TRIM_THRESHOLD, HEAP_KEPT_BYTES)
+        blocks = [b"x" * (1 << 20) for _ in range(HEAP_READY_MEGABYTES)]
+        del blocks
 
 
 def _take_normal_priority() -> None:
