@@ -100,8 +100,7 @@ class ClientRequests:
                 connection.allowance -= CHANGE_US
             case frames.Subscribe():
                 cost = parts.subscription_intake.subscribe(session, frame)
-                # A debt is paid off in empty rounds, which would spend the worker's time here once more.
-                connection.allowance -= min(cost, TURN_US) if parts.filter_parsing.has_worker else cost
+                connection.allowance -= parts.filter_parsing.allowance_cost(cost)
                 parts.filter_work.spend(connection, cost)
             case frames.Unsubscribe():
                 connection.allowance -= CHANGE_US

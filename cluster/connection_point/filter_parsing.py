@@ -22,7 +22,7 @@ from cluster.connection_point.filter_task import (
     ParsedSubscription,
     Task,
 )
-from cluster.connection_point.records import Session
+from cluster.connection_point.records import TURN_US, Session
 from cluster.connection_point.shared import Shared
 from cluster.language import FilterLimits
 from cluster.messages import FilterParsed, ParseFilter
@@ -88,6 +88,13 @@ class FilterParsing:
             self._underway[user] = job
             self._shared.out.append(ParseFilter(user, job.task))
         return False
+
+    def allowance_cost(self, cost_us: int) -> int:
+        """Return how much of a filter's cost is taken off its client's allowance.
+
+        With a worker it is one turn at most: the connection point would run empty rounds to pay off a larger debt.
+        """
+        return min(cost_us, TURN_US) if self.has_worker else cost_us
 
     def holds(self, connection: int) -> bool:
         """Tell whether the next frame of this connection waits for the worker."""

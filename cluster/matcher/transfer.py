@@ -188,7 +188,7 @@ class GroupTransfer:
         groups = _groups_of(message.entries)
         arrival.entries.extend(zip(message.entries, groups.tolist(), strict=True))
         _count(arrival.tallies, message.entries, groups)
-        self.bytes += sum([len(entry.normal_form or b"") for entry in message.entries])
+        self.bytes += sum([entry.size for entry in message.entries])
         self.entries += len(message.entries)
 
     def ended(self, source: int, message: GroupsEnd) -> None:
@@ -234,7 +234,7 @@ class GroupTransfer:
             if row is None or subscription in gone:
                 continue  # a leftover, or removed meanwhile, which the target hears as a change
             chunk.append(row)
-            left -= SEND_US + len(row.normal_form or b"") // SEND_BYTES_PER_US
+            left -= SEND_US + row.size // SEND_BYTES_PER_US
             if len(chunk) == CHUNK_ENTRIES:
                 out.append(self._send(target, chunk))
                 chunk = []
@@ -253,7 +253,7 @@ class GroupTransfer:
         while left > 0 and arrival.entries:
             entry, group = arrival.entries.popleft()
             self._apply(entry, group)
-            left -= TAKE_US + len(entry.normal_form or b"") // TAKE_BYTES_PER_US
+            left -= TAKE_US + entry.size // TAKE_BYTES_PER_US
             count += 1
         arrival.untold += count
         if arrival.untold >= TELL_ENTRIES:

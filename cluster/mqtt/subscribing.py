@@ -158,10 +158,9 @@ class Subscribing:
             self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
             return True
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
-        while len(answer.reasons) < count:
-            self._open_portion(answer, packet, where)
-            if self._portions.must_wait and len(answer.reasons) < count:
-                return False
+        self._open_portion(answer, packet, where)
+        if len(answer.reasons) < count:
+            return False
         self._unfinished = None
         answer.missing -= 1
         self._write(answer)

@@ -17,7 +17,7 @@ from cluster.config import Config
 from cluster.connection_point.filter_parsing import FilterParsing
 from cluster.connection_point.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.receive_permissions import ReceivePermissions
-from cluster.connection_point.records import TURN_US, Connection, Session
+from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.shared import Shared
 from cluster.errors import FilterError
 from cluster.folding.subscription import may_be_shared
@@ -88,8 +88,7 @@ class ConditionRequests:
         else:
             self._ask(connection, frame.request, ConditionRequest(0, frame.action, _of(definition, session.permission)))
         cost = MERGE_US * merges
-        # A debt is paid off in empty rounds, which would spend the worker's time here once more.
-        connection.allowance -= REQUEST_US + (min(cost, TURN_US) if self._filter_parsing.has_worker else cost)
+        connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)
         self._filter_work.spend(connection, REQUEST_US + cost)
 
     # Shared rules ------------------------------------------------------------------------------------------------

@@ -47,13 +47,14 @@ def long_requests(count, ending=""):
 
 @pytest.mark.parametrize(
     ("text", "reasons", "read_most"),
-    [("t/{}", (0,) * 499 + (0x97,) * 2501, 800), ("t/{}?x >", (0x8F,) * 3000, 3003), ("t", (0,) * 3000, 3003)],
+    [("t/{}", (0,) * 499 + (0x97,) * 2501, 800), ("t/{}?x >", (0x8F,) * 3000, 3001), ("t", (0,) * 3000, 3001)],
     ids=["too many", "wrong", "repeated"],
 )
 def test_a_long_subscribe_is_read_in_portions(text, reasons, read_most, reads):
     fleet = Fleet(1, limits=ClientLimits(subscriptions=500))
     fleet.send({1: SubscribePacket(1, (TopicRequest("old", 0),))})
     fleet.settle()
+    reads.clear()
     requests = [TopicRequest(text.format(number), 0, retain_handling=2) for number in range(3000)]
     fleet.send({1: SubscribePacket(2, (*requests, TopicRequest("old", 1)))})
     fleet.send({1: PublishPacket("old", b"1")})
