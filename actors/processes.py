@@ -23,7 +23,7 @@ FAILED_EXIT = 70
 HEAP_BLOCK_BYTES, HEAP_KEPT_BYTES = 4 << 20, 12 << 20
 """The largest block that comes from the heap, and how much of the heap may stay free: some copies of a frame."""
 HEAP_READY_MEGABYTES = 6
-"""So much of the heap is written to at the start. Otherwise all clients wait for it with the first large frame."""
+"""Heap memory that a process allocates at its start, so that the first large frame does not wait for new pages."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 

@@ -39,8 +39,8 @@ CHANGE_BYTES_UNDERWAY = 128 << 10
 go over it. A matcher takes about 4 ms to add 100 kB and 3 ms to remove them, and publications wait meanwhile."""
 REMOVALS_UNDERWAY = 500
 REMOVAL_BYTES_UNDERWAY = 64 << 10
-"""How many of these changes may remove subscriptions of clients that have left, and how many further bytes. The rest is
-for requests of clients that are connected. A matcher takes some five milliseconds for so many."""
+"""Limits for unconfirmed removals of subscriptions whose clients have left: their number, and the bytes of their normal
+forms. They leave room for requests of connected clients. A matcher takes some five milliseconds for so many."""
 REPLAYED_AT_ONCE = 500
 """Changes that a recovery sends again in one go; a matcher takes some ten milliseconds for them."""
 REPLAYED_UNDERWAY = 4000

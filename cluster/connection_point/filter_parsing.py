@@ -97,7 +97,7 @@ class FilterParsing:
         return min(cost_us, TURN_US) if self.has_worker else cost_us
 
     def holds(self, connection: int) -> bool:
-        """Tell whether the next frame of this connection waits for the worker."""
+        """Tell whether the next frame of this connection waits for the worker process to parse its filter."""
         return connection in self._awaited and self._awaited[connection].needs_worker
 
     def parsed(self, event: FilterParsed) -> None:

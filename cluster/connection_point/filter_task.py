@@ -1,4 +1,4 @@
-"""The work on filters that may be costly, as tasks that another process can run."""
+"""Tasks that parse and normalise filters. A worker process can run them."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class FilterTask(NamedTuple):
 
 
 class NormalisedTree(NamedTuple):
-    """What a tree comes to. The fields are as in ParsedSubscription."""
+    """The result of a TreeTask. The fields are as in ParsedSubscription."""
 
     merges: int
     error: FilterError | None = None
@@ -95,13 +95,13 @@ class TreeTask(NamedTuple):
         try:
             form = encode_normal(self.permission.joined(self.tree, self.limits))
         except FilterError as error:
-            # A subscription keeps this result, and a traceback or cause would keep the half-made normal form with it.
+            # The error is stored. Its copy has no traceback, which would keep the unfinished normal form in memory.
             return NormalisedTree(Work.merges - before, copy.copy(error))
         return NormalisedTree(Work.merges - before, None, form)
 
 
 class ParsedDefinition(NamedTuple):
-    """What a request about a condition comes to. merges, error: as in ParsedSubscription."""
+    """The result of a DefinitionTask. merges, error: as in ParsedSubscription."""
 
     merges: int
     error: FilterError | RefusedError | None = None

@@ -29,7 +29,7 @@ COSTLY_US_PER_S: Final = 50_000
 COSTLY_US_MOST: Final = 125_000
 """At once: ten of the largest normal forms."""
 LONG: Final = 100
-"""Bytes. Few shorter filters are costly; those go to the worker too, but without waiting for the budget."""
+"""A client without a user waits for the budget only if its filter has more characters than this."""
 
 
 class FilterWork:
@@ -59,7 +59,10 @@ class FilterWork:
         return found[1]
 
     def must_wait(self, connection: Connection, filter: str | None) -> bool:
-        """Tell whether a request has to wait until there is time for its filter. None counts as a long filter."""
+        """Tell whether a request has to wait because the budget for filters is used up.
+
+        filter: the request's filter; None for a request that is to wait as one with a long filter does.
+        """
         bucket = self._bucket(connection)
         waits = (
             bucket is not None

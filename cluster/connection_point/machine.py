@@ -148,7 +148,7 @@ class ConnectionPoint:
         if self._mqtt.is_busy:
             out = self._mqtt.carry(out)
             if type(event) is Drained and (parts.notification_writer.has_more() or self._turns.has_more()):
-                out.append(Again())  # MQTT connections free credit and make requests without a word of their client
+                out.append(Again())  # `carry` may have freed credit or queued requests after the round ended
         return out
 
     def _turn(self) -> list[Instruction]:

@@ -200,7 +200,7 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
-        del subscriptions.held[frame.number]
+        del subscriptions.held[frame.number]  # last, as `Changes.note` reads the size of the filter from it
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
         closed = number if normal_form is None else None

@@ -24,7 +24,7 @@ def encode_normal(form: NormalForm) -> bytes:
 
 
 def encoded_disjunction(forms: list[bytes]) -> bytes:
-    """Return the conjunctions of one or more encoded normal forms as one, without decoding their atoms."""
+    """Join one or more encoded normal forms with `or`, without decoding their atoms."""
     if len(forms) == 1:
         return forms[0]
     return _ENCODER.encode([conjunction for form in forms for conjunction in _CONJUNCTIONS.decode(form)])

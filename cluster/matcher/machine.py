@@ -264,7 +264,10 @@ class Matcher:
             self._out.append(Again(rest=True))
 
     def _sweep(self, most: int) -> int:
-        """Remove leftovers until they count as so many entries; return as how many they count."""
+        """Remove leftover subscriptions until `most` entries are gone; return the number of entries removed.
+
+        A large subscription counts as several entries: see SWEEP_BYTES.
+        """
         entries = 0
         while entries < most and self._leftovers:
             before = self.table.form_bytes

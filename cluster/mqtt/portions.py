@@ -1,4 +1,4 @@
-"""Has the texts of a client's subscriptions read in portions, with other clients served in between.
+"""Limits how many topic filters an MQTT connection parses before other clients are served.
 
 One packet or kept session may hold a megabyte of filters, which takes seconds to read. So after each portion the
 connection says EndTurn, and reads no further text until that is answered.
@@ -15,11 +15,11 @@ PORTION_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
 """A portion is full with PORTION_CHARACTERS, where each text counts as TEXT_CHARACTERS more. It takes 3 to 6 ms."""
 USUAL_CHARACTERS = 100
-"""A longer text counts against the budget for filters, also if it is refused: a microsecond for each character."""
+"""A topic filter longer than this costs the budget for filters a microsecond a character, also if it is refused."""
 
 
 def portion_size(lengths: Iterable[int]) -> int:
-    """Return how many of the texts with these lengths make the next portion; one at least, if there is any."""
+    """Return how many topic filters to parse in one go, given the lengths of those that wait."""
     count = characters = 0
     for length in lengths:
         count += 1
@@ -41,7 +41,7 @@ class Portions:
 
     @property
     def must_wait(self) -> bool:
-        """Whether no further text may be read yet."""
+        """Whether the connection has to wait for the answer to EndTurn before it parses more topic filters."""
         return self._request is not None
 
     def count(self, lengths: Iterable[int], *, is_free: bool = False) -> None:
@@ -56,6 +56,6 @@ class Portions:
             self._characters = self._cost_us = 0
 
     def done(self, request: int) -> None:
-        """Take the end of any request."""
+        """Allow the next portion if the answered request is the connection's EndTurn."""
         if request == self._request:
             self._request = None

@@ -252,7 +252,7 @@ class Subscribing:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Close subscriptions. Raises ViolationError for a text that can be none; one portion is checked."""
+        """Close subscriptions. Raises ViolationError for a malformed topic filter in the packet's first portion."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[Held]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():
@@ -322,12 +322,12 @@ class Subscribing:
         self._write(answer)
 
     def resume_some(self, stored: list[tuple[int, str]]) -> None:
-        """Take up a kept session's subscriptions until the turn ends, and remove them from the list."""
+        """Resume one portion of a kept session's subscriptions, and remove that portion from `stored`."""
         count = 0
         while count < len(stored) and not self._portions.must_wait:
             number, text = stored[count]
             self.resume(number, text)
-            self._portions.count([len(text) // 2], is_free=True)  # the client's own text is about half of it
+            self._portions.count([len(text) // 2], is_free=True)  # a stored text holds the filter twice
             count += 1
         del stored[:count]
 

@@ -94,7 +94,7 @@ def read_subscription(
         conditions.append(_behind_topics(behind, limits))
     check_topic_filter(asked)
     values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
-    longest = 2 * limits.text_bytes  # their common filter has the limit itself, but may be written more briefly
+    longest = 2 * limits.text_bytes  # twice, as the joined filter may fit the limit once spaces are dropped
     if len(values) > 1 and sum(map(len, values)) > longest:
         raise FilterError(f"all {WHERE_PROPERTY} together have more than {longest} characters", limit=longest)
     conditions += [_filter_and_rule(value, limits) for value in values]

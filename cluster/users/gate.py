@@ -197,7 +197,10 @@ class Gate:
         return GuestLogin(guest.role, guest.source, _terms_digest(self._document, guest.source))
 
     def stored_permission(self, user: str, login: GuestLogin | None) -> Permission | None:
-        """Like `permission`; a guest who has not logged in here has the role of this login, if its terms still hold."""
+        """Return a user's permission, also if the user logged in by token or directory in another process.
+
+        Such a user gets the role of `login`; None if that role is gone, or the `tokens` or `hook` settings changed.
+        """
         document = self._document
         if login is None or self.is_open or user in document.users or user in self._guests:
             return self.permission(user)

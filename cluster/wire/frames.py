@@ -570,7 +570,7 @@ class Judged(Frame, frozen=True, array_like=True, tag=76, gc=False):
     misfits: list[tuple[str, int, int, list[str], list[str], str]]
 
 
-# Between an MQTT connection and the home of its session; other clients may not send them ------------------
+# Frames for MQTT connections only; SDK clients may not send them ------------------------------------------
 
 
 class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
@@ -597,7 +597,7 @@ class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class EndTurn(Frame, frozen=True, array_like=True, tag=33, gc=False):
-    """Serve other clients, as this one's MQTT connection has read many filters. Answered by Done.
+    """End the turn of an MQTT client whose connection has parsed many topic filters. Answered by Done.
 
     cost_us: what is taken off the budget for filters; unless it is 0, Done waits for that budget too.
     """

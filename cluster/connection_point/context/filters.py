@@ -69,7 +69,7 @@ class Filing:
         """Return the normal form, empty if nothing can match. Raises FilterError if it is over a limit."""
         _, error, form = self.job(permission, limits).take()
         if error is not None and error.limit is not None:
-            raise copy.copy(error)  # the job's own would gather tracebacks
+            raise copy.copy(error)  # raising the stored error would lengthen its traceback each time
         return form
 
     def form(self, permission: Permission, limits: FilterLimits) -> bytes:

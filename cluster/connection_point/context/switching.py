@@ -374,7 +374,7 @@ class ContextSwitching:
 
 
 def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:
-    """Return the tree of a subscription's new filter if that has `$names`, or an earlier one had; otherwise None."""
+    """Return the tree of the new filter if the subscription uses `$names` or used them before; otherwise None."""
     return parsed.template if not parsed.normal_form or session.context_filter(number) is not None else None
 
 
