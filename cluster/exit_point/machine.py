@@ -1,8 +1,8 @@
 """The exit point: joins the matchers' answers, releases each publication once and in order, and sends notifications.
 
 Per access point the runs arrive with dense exit sequences. One result per matcher in `expect` completes a batch's
-share; results of one matcher come in order, so what it has answered up to is a watermark. Shares are released
-strictly in sequence order: release by completion would let a publication that needs fewer answers overtake.
+share. Consecutive batches may visit different copies of the matchers, so shares complete in any order. They are
+released strictly in sequence order: release by completion would let a later publication overtake.
 
 Once: a publisher that reconnects sends again what was not acknowledged, perhaps through another access point, while the
 first copy is still on its way. All copies meet here, as the exit point is chosen by publisher. Each way keeps the order
@@ -108,7 +108,7 @@ class EpochStream:
     """What came through one access point in one epoch.
 
     next:   the first sequence that is not released.
-    shares: what came and is not released, by its first sequence, ascending.
+    shares: what came and is not released, by its first sequence.
     end:    the sequence behind its last publication, None while it goes on. ended: the matchers that have said so.
     """
 
@@ -243,12 +243,8 @@ class ExitPoint:
         stream = self._streams[key]
         if not self._open(key):
             return
-        while stream.shares:
-            sequence = next(iter(stream.shares))
-            head = stream.shares[sequence]
-            if sequence != stream.next or len(head.results) < len(head.expect):
-                break
-            del stream.shares[sequence]
+        while (head := stream.shares.get(stream.next)) is not None and len(head.results) == len(head.expect):
+            del stream.shares[stream.next]
             stream.next += head.count
             self._release(head)
 
