@@ -1,99 +1,62 @@
-"""The notifications of a batch, one message for each connection point that has clients among them."""
+"""The notifications of a batch, one message for each connection point that has clients among them.
+
+The matchers' answers are ordered by publication, and a Deliver by client. `join.py` turns one into the other with
+numpy, which costs about 100 microseconds however small the batch is. `small_join.py` gives the same result for a few
+notifications without that cost. Work in Python is done here, once for each run.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Sequence
+from operator import attrgetter
 
 from cluster.exit_point.handover import Waiting
-from cluster.exit_point.matched import Found
-from cluster.messages import SESSION_BITS, Deliver, Run
-from cluster.messages.ids import SESSION_MASK
-from cluster.wire.columns import UINT32, UINT64, pack
+from cluster.exit_point.join import join
+from cluster.exit_point.small_join import small_join
+from cluster.messages import Deliver, Result, Run
+
+_can_wait = attrgetter("can_wait")
 
 
 def deliveries(
-    runs: list[Run], found: Found, places: Iterable[int], owed: list[Waiting], token: Callable[[Waiting], int]
-) -> list[tuple[int, Deliver, int]]:
-    """Return for each connection point its slot, its message, and how many notifications are in it.
+    runs: list[Run],
+    results: Sequence[Result],
+    skipped: Collection[int],
+    owed: list[Waiting],
+    new_tokens: Callable[[list[Waiting]], range],
+) -> tuple[int, list[tuple[int, Deliver]]]:
+    """Return how many publications are delivered, and each connection point's slot and message.
 
-    places: of the publications in `found`, ascending. owed: for each run, what will be acknowledged; it waits for each
-            of these messages. token: returns a new token for a run.
+    Args:
+        runs: The publications of the batch.
+        results: The matchers' answers, by slot.
+        skipped: Publications that are delivered to nobody, counted through the runs.
+        owed: For each run, what will be acknowledged. It is made to wait for each message that names the run.
+        new_tokens: Returns a new token for each of these runs.
     """
-    # Which run a publication is of: publications are ascending, so one walk along the runs suffices.
-    outgoing: dict[int, Outgoing] = {}
-    tokens: dict[int, int] = {}
-    at, first = 0, 0
-    matched = [0] * len(owed)
-    for place in places:
-        while place >= first + runs[at].count:
-            first += runs[at].count
-            at += 1
-        run = runs[at]
-        matched[at] += 1
-        payload, clients = found[place]
-        for client, numbers in clients.items():
-            slot = client >> SESSION_BITS
-            out = outgoing.get(slot)
-            if out is None:
-                out = outgoing[slot] = Outgoing()
-            if out.last != place:
-                out.last = place
-                if out.last_run != at:
-                    out.last_run = at
-                    number = tokens.get(at)
-                    if number is None:
-                        number = tokens[at] = token(owed[at])
-                    pending = owed[at][2]
-                    pending.waits += 1
-                    pending.handed += 1
-                    out.runs.append((run.publisher, run.instance, run.time_us, number))
-                out.run.append(len(out.runs) - 1)
-                out.sequence.append(run.first_sequence + place - first)
-                out.payloads.append(payload)
-            out.clients[client].append((len(out.payloads) - 1, numbers))
-    for (_, _, pending), count in zip(owed, matched, strict=True):
-        pending.outcome = (count, pending.outcome[1], pending.outcome[2])
-    return [(slot, *out.message()) for slot, out in outgoing.items()]
-
-
-class Outgoing:
-    """Gathers a Deliver for one connection point: publications in order, and for each client its notifications."""
-
-    __slots__ = ("clients", "last", "last_run", "payloads", "run", "runs", "sequence")
-
-    def __init__(self) -> None:
-        self.runs: list[tuple[str, int, int, int]] = []
-        self.run: list[int] = []
-        self.sequence: list[int] = []
-        self.payloads: list[bytes] = []
-        self.clients: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
-        self.last = self.last_run = -1
-
-    def message(self) -> tuple[Deliver, int]:
-        """Return the message and how many notifications it holds."""
-        sessions: list[int] = []
-        counts: list[int] = []
-        publication: list[int] = []
-        matches: list[int] = []
-        numbers: list[bytes] = []
-        for client, mine in sorted(self.clients.items()):
-            sessions.append(client & SESSION_MASK)
-            counts.append(len(mine))
-            for place, own in mine:
-                publication.append(place)
-                matches.append(len(own) >> 2)
-                numbers.append(own)
-        message = Deliver(
-            self.runs,
-            pack(UINT32, self.run),
-            pack(UINT64, self.sequence),
-            pack(UINT32, map(len, self.payloads)),
-            b"".join(self.payloads),
-            pack(UINT32, sessions),
-            pack(UINT32, counts),
-            pack(UINT32, publication),
-            pack(UINT32, matches),
-            b"".join(numbers),
-        )
-        return message, len(numbers)
+    answers = [result for result in results if result.clients]
+    if not answers:
+        return 0, []
+    matched, parts = small_join(runs, answers, skipped) or join(runs, answers, skipped)
+    waiting = list(map(owed.__getitem__, matched))
+    matched_runs = list(map(runs.__getitem__, matched))
+    names = [
+        (run.publisher, run.instance, run.time_us, token)
+        for run, token in zip(matched_runs, new_tokens(waiting), strict=True)
+    ]
+    for (_, _, pending), count in zip(waiting, matched.values(), strict=True):
+        _, rejected, duplicates = pending.outcome
+        pending.outcome = (count, rejected, duplicates)
+    for part in parts:
+        for at in part.runs:
+            pending = owed[at][2]
+            pending.waits += 1
+            pending.handed += 1
+    # A single reading is confirmed at once: its device may be sending one after the other.
+    can_wait = len(runs) > 1 and all(map(_can_wait, matched_runs))
+    if len(parts) == 1:
+        return sum(matched.values()), [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]
+    name_of = dict(zip(matched, names, strict=True)).__getitem__
+    return sum(matched.values()), [
+        (part.slot, Deliver(list(map(name_of, part.runs)), *part.columns, can_wait)) for part in parts
+    ]

@@ -35,10 +35,8 @@ from dataclasses import dataclass, field
 from cluster.config import Config
 from cluster.exit_point.deliveries import deliveries
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
-from cluster.exit_point.matched import Found, merge
-from cluster.exit_point.reading_deliveries import only_connection_point, reading_delivery
+from cluster.exit_point.matched import matched_places
 from cluster.exit_point.settlement import Settlement, settled_before
-from cluster.exit_point.shared_groups import keep_one_member
 from cluster.exit_point.written import Written
 from cluster.messages import (
     CONNECTION_POINT,
@@ -56,7 +54,6 @@ from cluster.messages import (
     EpochEnded,
     Event,
     Flush,
-    GroupMember,
     Install,
     Instruction,
     Message,
@@ -134,7 +131,6 @@ class ExitPoint:
         self._since = 0
         self._settlement = Settlement(incarnation)
         self._written = Written() if config.output.path is not None else None
-        self._writes_all = config.output.all
         self._rebuilding: int | None = None  # the epoch, while the output is looked through
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -284,10 +280,13 @@ class ExitPoint:
         released = share.count - len(skipped)
         if self._written is not None:
             skipped |= self._written.undelivered(share.runs)
-        matched = None if skipped else self._hand_over_readings(share, results, skips, owed)
-        if matched is None:
-            matched = self._write_and_hand_over(share, results, skipped, skips, owed)
+            if found := matched_places(results) - skipped:
+                self._write(share, results, found, skips, owed)
+        matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
         counters = self.counters
+        for slot, message in messages:
+            counters["notifications"] += len(message.publication) // 4
+            self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
         counters["released"] += released
         counters["rejected"] += rejected
         counters["matched"] += matched
@@ -317,40 +316,9 @@ class ExitPoint:
                 del self._publishers[key]
                 return
 
-    # Handing over ------------------------------------------------------------------------------------------------
-
-    def _write_and_hand_over(
-        self, share: Share, results: list[Result], skipped: set[int], skips: list[int], owed: list[Waiting]
-    ) -> int:
-        """Write and deliver what has matched, without the publications in `skipped`; return how many have."""
-        found = merge(results)
-        if skipped:
-            found = {place: one for place, one in found.items() if place not in skipped}
-        if found and self._written is not None:
-            self._write(share, results, found, skips, owed)
-        if self._writes_all:
-            found = {place: one for place, one in found.items() if one[1]}
-        if found:
-            self._hand_over(share, found, len(results) > 1, owed)
-        return len(found)
-
-    def _hand_over_readings(
-        self, share: Share, results: list[Result], skips: list[int], owed: list[Waiting]
-    ) -> int | None:
-        """Like `_write_and_hand_over`, for a share that suits `reading_deliveries.py`; None for any other."""
-        if not 1 < share.count == len(share.runs) or self._writes_all:
-            return None
-        with_hits = [result for result in results if result.matched]
-        if len(with_hits) != 1 or with_hits[0].members or (slot := only_connection_point(with_hits[0])) is None:
-            return None
-        if self._written is not None:
-            self._write(share, results, merge(results), skips, owed)
-        message = reading_delivery(with_hits[0], owed, self._settlement.new_tokens)
-        self.counters["notifications"] += len(message.publication) // 4
-        self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
-        return len(message.runs)
-
-    def _write(self, share: Share, results: list[Result], found: Found, skips: list[int], owed: list[Waiting]) -> None:
+    def _write(
+        self, share: Share, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
+    ) -> None:
         """Write these publications to the matched output. Runs with `ack="stored"` wait until they are on disk."""
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
@@ -367,19 +335,6 @@ class ExitPoint:
                         waiting[2].waits += 1
                         self._written.wait(append.number, waiting, sequences)
                 first += run.count
-
-    def _hand_over(self, share: Share, found: Found, several: bool, owed: list[Waiting]) -> None:
-        """Send each connection point the notifications of its clients. several: matchers have answered."""
-        members: dict[int, GroupMember] = {}
-        for result in share.results.values():
-            if result.members:
-                members |= result.members
-        if members:
-            keep_one_member(share.runs, found, members)
-        places = sorted(found) if several else found
-        for slot, message, count in deliveries(share.runs, found, places, owed, self._settlement.token):
-            self.counters["notifications"] += count
-            self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
 
     # Acknowledging -----------------------------------------------------------------------------------------------
 

@@ -77,6 +77,11 @@ def merge(answers: Sequence[HitColumns]) -> Found:
     return merged
 
 
+def matched_places(answers: Iterable[HitColumns]) -> set[int]:
+    """Return the publications that these answers hold, counted through the runs."""
+    return set().union(*[unpack(UINT32, answer.matched) for answer in answers])
+
+
 def hits_of(answers: Iterable[HitColumns]) -> list[MatcherHits]:
     """Return the hits of those answers that have any."""
     return [

@@ -40,15 +40,8 @@ class Settlement:
         self.acknowledgements: defaultdict[int, tuple[list[tuple[int, int, list[tuple[int, str]]]], list[Outcome]]]
         self.acknowledgements = defaultdict(lambda: ([], []))
 
-    def token(self, waiting: Waiting) -> int:
-        """Return a new token, with which connection points say that they have delivered the run."""
-        token = self._next_token
-        self._next_token += 1
-        self.tokens[token] = waiting
-        return token
-
     def new_tokens(self, waiting: list[Waiting]) -> range:
-        """Return a new token for each of these runs."""
+        """Return a new token for each of these runs; connection points send it back when they have delivered it."""
         tokens = range(self._next_token, self._next_token + len(waiting))
         self._next_token = tokens.stop
         self.tokens.update(zip(tokens, waiting, strict=True))

@@ -8,29 +8,39 @@ Members that are connected come first. Among them rendezvous hashing decides, so
 recovery goes to the same member as long as that one is there. Taking turns would need a counter that survives crashes.
 
 A condition's result goes to a member that asks for it and may receive it, as the connection point gives it to no other.
+
+`keep_one_member` chooses for a few publications, and `chosen_hits` makes the same choice for many with numpy.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
+import numpy as np
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.exit_point.matched import Found
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
-from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Run
-from cluster.wire.columns import UINT32, pack, unpack
+from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
+from cluster.wire.columns import U64, UINT32, Column, pack, unpack
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
+
+Bits = TypeVar("Bits", int, Column)
 
 _MASK = (1 << 64) - 1
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _granted_form = lru_cache(maxsize=1024)(decode_normal)
+
+
+def members_of(answers: Iterable[Result]) -> dict[int, GroupMember]:
+    """Return the shared subscriptions that these answers name."""
+    return {number: member for answer in answers if answer.members for number, member in answer.members.items()}
 
 
 def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
@@ -38,13 +48,13 @@ def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMe
     sharing = {subscription >> SUBSCRIPTION_BITS for subscription in members}
     first = 0
     for run in runs:
-        seed = int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+        seed = _seed(run)
         is_result = run.publisher.startswith(PUBLISHER_PREFIX)
         for offset in range(run.count):
             if first + offset in found:
                 payload, clients = found[first + offset]
                 result = _attributes(payload) if is_result and clients else None
-                _choose(clients, sharing, members, _mixed(seed + run.first_sequence + offset), result)
+                _choose(clients, sharing, members, _mixed(seed + run.first_sequence + offset & _MASK), result)
         first += run.count
 
 
@@ -80,6 +90,65 @@ def _choose(
     clients.update((client, pack(UINT32, numbers)) for client, numbers in kept.items())
 
 
+def chosen_hits(
+    subscription: Column,
+    place: Column,
+    members: Mapping[int, GroupMember],
+    runs: list[Run],
+    run_of: Column,
+    sequence_of: Column,
+    payloads: Callable[[Column], list[bytes]],
+) -> Column:
+    """Return a mask of the hits that are delivered: those outside any group, and those of each group's chosen member.
+
+    Args:
+        subscription: For each hit, the subscription that matches.
+        place: For each hit, its publication, counted through the runs.
+        members: The shared subscriptions.
+        runs: The runs of the batch.
+        run_of: By place, the index of the publication's run.
+        sequence_of: By place, the publication's sequence.
+        payloads: Returns the bytes of the publications at these places.
+    """
+    numbers = sorted(members)
+    listed = [members[number] for number in numbers]
+    known = np.array(numbers)
+    nearest = np.minimum(known.searchsorted(subscription), len(known) - 1)
+    kept: Column = known[nearest] != subscription
+    shared = np.flatnonzero(~kept)
+    if not len(shared):
+        return kept
+    member, place = nearest[shared], place[shared]
+    run = run_of[place]
+    groups: dict[int, int] = {}
+    group = np.array([groups.setdefault(one.group, len(groups)) for one in listed])[member]
+    name = np.array([one.name for one in listed], U64)[member]
+    rank = np.array([2 + one.is_connected for one in listed], np.uint8)[member]
+    of_results = np.flatnonzero(np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run])
+    if len(of_results):
+        for hit, payload in zip(of_results.tolist(), payloads(place[of_results]), strict=True):
+            if not _takes(listed[member[hit]], _attributes(payload)):
+                rank[hit] -= 2
+    draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence_of[place].astype(U64))
+    _, contest = np.unique(place * len(groups) + group, return_inverse=True)
+    # `_mixed` is one-to-one, so within a contest equal scores mean equal names.
+    score = _mixed(draw ^ name)
+    kept[shared] = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
+    return kept
+
+
+def _greatest(values: Column, contest: Column) -> Column:
+    """Return for each unsigned value the greatest one of its contest."""
+    greatest = np.zeros(len(values), values.dtype)
+    np.maximum.at(greatest, contest, values)
+    own: Column = greatest[contest]
+    return own
+
+
+def _seed(run: Run) -> int:
+    return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+
+
 def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
     if member.result_grant is not None:
         scope, granted = member.result_grant
@@ -88,7 +157,7 @@ def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
     return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)
 
 
-def _mixed(number: int) -> int:
+def _mixed(number: Bits) -> Bits:
     """Return 64 bits of which each depends on all bits of the number (the finaliser of SplitMix64)."""
     number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK

@@ -17,11 +17,11 @@ If the disk is full the rows are not written and are counted as lost. Publishers
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from cluster.exit_point.handover import Publisher, Waiting
 from cluster.exit_point.marks import WrittenMarks
-from cluster.exit_point.matched import Found, HitColumns, hits_of
+from cluster.exit_point.matched import HitColumns, hits_of
 from cluster.messages import AppendOutput, NotStored, OutputState, Run, Stored
 from cluster.messages.matched import Matched, MatchedRun
 
@@ -83,7 +83,7 @@ class Written:
         runs: Sequence[Run],
         publishers: Sequence[Publisher],
         answers: Sequence[HitColumns],
-        found: Found,
+        found: Collection[int],
         skips: Sequence[int],
     ) -> AppendOutput | None:
         """Return what is to be written of a batch, None if nothing is.
@@ -121,7 +121,7 @@ class Written:
         self.counters["output_appended"] += rows
         return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
 
-    def _written_before(self, runs: Sequence[Run], found: Found, skips: list[int]) -> int:
+    def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
         """Return how many of these are at or below their publishers' marks; have those skipped."""
         rows = first = 0
         for at, run in enumerate(runs):

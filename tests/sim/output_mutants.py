@@ -10,6 +10,7 @@ import msgspec
 from cluster.coordinator.recovery import Recovery
 from cluster.exit_point.machine import ExitPoint
 from cluster.exit_point.marks import WrittenMarks
+from cluster.exit_point.matched import merge
 from cluster.exit_point.written import Written
 from cluster.matcher.machine import Matcher
 from cluster.messages import AppendOutput, Event, Instruction, Recover
@@ -116,9 +117,10 @@ def stored_matches_alone(replace: Replace) -> None:
 
     def _write(self: ExitPoint, share: Any, results: Any, found: Any, skips: Any, owed: Any) -> None:
         original(self, share, results, found, skips, owed)
+        hits = merge(results)
         first = 0
         for run, (_, _, pending) in zip(share.runs, owed, strict=True):
-            if pending.waits and not any(found[place][1] for place in found if first <= place < first + run.count):
+            if pending.waits and not any(hits[place][1] for place in found if first <= place < first + run.count):
                 pending.waits = 0
                 self._written._waiting = deque(  # type: ignore[union-attr]
                     one

@@ -1,0 +1,193 @@
+"""Joins the matchers' answers about a batch with numpy, and splits the result by connection point.
+
+The answers are concatenated into one table with a row for each publication, client and matcher. One sort orders the
+rows by client and publication. A client's key begins with the slot of its connection point, so each message is then a
+stretch of every column. Rows of one client and publication become one notification, with the subscription numbers in
+the order of the matchers.
+
+A *place* is the position of a publication in the batch, counted through the runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import numpy as np
+
+from cluster.exit_point.shared_groups import chosen_hits, members_of
+from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Result, Run
+from cluster.wire.columns import U32, UINT32, Column, cut, ranges, starts, u32, unpack
+
+_I64 = np.dtype("<i8")
+
+
+class Part(NamedTuple):
+    """What one connection point gets."""
+
+    slot: int
+    runs: list[int]
+    """Indexes into the runs of the batch, ascending."""
+    columns: tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes]
+    """The columns of Deliver, from `run` to `numbers`."""
+
+
+Joined = tuple[dict[int, int], list[Part]]
+"""How many publications of each run are delivered, by ascending index and without zeros; the parts, by slot."""
+
+
+class _Rows(NamedTuple):
+    """Hits, grouped by publication and client. `numbers` has `matches` values for each row."""
+
+    place: Column
+    client: Column
+    matches: Column
+    numbers: Column
+
+    def take(self, order: Column) -> _Rows:
+        matches = self.matches[order]
+        hits = order if len(self.numbers) == len(self.matches) else ranges(starts(self.matches)[order], matches)
+        return _Rows(self.place[order], self.client[order], matches, self.numbers[hits])
+
+
+def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined:
+    """Return the notifications of a batch without the `skipped` places, and with one member of each shared group."""
+    places = u32(b"".join([answer.matched for answer in answers])).astype(_I64)
+    rows = _Rows(
+        places.repeat(u32(b"".join([answer.notifications for answer in answers]))),
+        np.frombuffer(b"".join([answer.clients for answer in answers]), _I64),
+        u32(b"".join([answer.matches for answer in answers])),
+        u32(b"".join([answer.numbers for answer in answers])),
+    )
+    if skipped:
+        rows = rows.take(np.flatnonzero(~np.isin(rows.place, list(skipped))))
+        if not len(rows.place):
+            return {}, []
+    batch = _Publications(runs, answers, places)
+    members = members_of(answers)
+    if members:
+        rows = _with_one_member(rows, members, runs, batch)
+    rows = rows.take(_order(rows.client, rows.place, len(batch.run)))
+    if len(answers) > 1 or members:
+        rows = _merged(rows)
+    return _split(rows, batch, len(runs))
+
+
+class _Publications:
+    """The publications of a batch by place: the index of each one's `run`, its `sequence`, and its bytes."""
+
+    def __init__(self, runs: list[Run], answers: Sequence[Result], places: Column) -> None:
+        counts = np.array([run.count for run in runs])
+        self.run = np.arange(len(runs)).repeat(counts)
+        self.sequence = ranges(np.array([run.first_sequence for run in runs]), counts)
+        self._lengths = b"".join([answer.lengths for answer in answers])
+        self._payload = b"".join([answer.payload for answer in answers])
+        self._is_one_answer = len(answers) == 1
+        # Several matchers may have sent a publication. Their copies are equal, so any one will do.
+        self._source = np.empty(len(self.run), _I64)
+        self._source[places] = np.arange(len(places))
+
+    def lengths(self, places: Column) -> Column:
+        return u32(self._lengths)[self._source[places]]
+
+    def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
+        """Return the joined bytes of each stretch of `places` between two bounds; a stretch is ascending."""
+        whole = len(self._lengths) // 4 if self._is_one_answer else 0
+        if all(end - begin == whole for begin, end in pairwise(bounds)):
+            return [self._payload] * (len(bounds) - 1)
+        pieces = np.array(cut(self._payload, unpack(UINT32, self._lengths)), object)[self._source[places]].tolist()
+        return [b"".join(pieces[begin:end]) for begin, end in pairwise(bounds)]
+
+
+def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Run], batch: _Publications) -> _Rows:
+    """Return a row for each hit, without the members of shared groups that are not chosen."""
+    place, client = rows.place.repeat(rows.matches), rows.client.repeat(rows.matches)
+    kept = chosen_hits(
+        client << SUBSCRIPTION_BITS | rows.numbers,
+        place,
+        members,
+        runs,
+        batch.run,
+        batch.sequence,
+        lambda places: batch.payloads(places, range(len(places) + 1)),
+    )
+    numbers = rows.numbers[kept]
+    return _Rows(place[kept], client[kept], np.ones(len(numbers), U32), numbers)
+
+
+def _order(client: Column, place: Column, places: int) -> Column:
+    """Return the stable order by client and place."""
+    place_bits, row_bits = places.bit_length(), len(client).bit_length()
+    if int(client.max()).bit_length() + place_bits + row_bits > 63:
+        return np.lexsort((place, client))
+    # Sorting values takes a fifth of the time of a stable argsort, so the row goes into the key.
+    keys: Column = (client << place_bits | place) << row_bits | np.arange(len(client))
+    keys.sort()
+    return keys & (1 << row_bits) - 1
+
+
+def _merged(rows: _Rows) -> _Rows:
+    """Return the sorted rows with those of one client and place as one."""
+    differs = (rows.place[1:] != rows.place[:-1]) | (rows.client[1:] != rows.client[:-1])
+    bounds = _bounds(differs)
+    first, hits = bounds[:-1], starts(rows.matches)[bounds]
+    return _Rows(rows.place[first], rows.client[first], (hits[1:] - hits[:-1]).astype(U32), rows.numbers)
+
+
+def _bounds(differs: Column) -> Column:
+    """Return where each stretch of equal rows begins, and the end. `differs` compares each row with the next."""
+    edges = np.empty(len(differs) + 2, np.bool_)
+    edges[0] = edges[-1] = True
+    edges[1:-1] = differs
+    return edges.nonzero()[0]
+
+
+def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column, Column]:
+    """Find the distinct items, all below `limit`, of each stretch between two bounds.
+
+    Returns them, ascending within a stretch; their bounds; and each item's index among those of its stretch (uint32).
+    """
+    stretches = len(bounds) - 1
+    cells = items if stretches == 1 else items + np.arange(0, stretches * limit, limit).repeat(bounds[1:] - bounds[:-1])
+    present = np.zeros((stretches, limit), np.bool_)
+    present.ravel()[cells] = True
+    ranks = present.cumsum(axis=1, dtype=U32)
+    return present.ravel().nonzero()[0] % limit, starts(ranks[:, -1]), ranks.ravel()[cells] - 1
+
+
+def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
+    """Cut the sorted notifications by connection point. Each message numbers its own publications and runs."""
+    client_rows = _bounds(rows.client[1:] != rows.client[:-1])
+    clients = rows.client[client_rows[:-1]]
+    slots = clients >> SESSION_BITS
+    client_bounds = _bounds(slots[1:] != slots[:-1])
+    row_bounds = client_rows[client_bounds]
+    places, place_bounds, publication = _distinct(rows.place, row_bounds, len(batch.run))
+    runs, run_bounds, run = _distinct(batch.run[places], place_bounds, run_count)
+    hit_bounds = starts(np.add.reduceat(rows.matches, row_bounds[:-1]))
+    by_place, by_client, by_row = place_bounds.tolist(), client_bounds.tolist(), row_bounds.tolist()
+    columns = zip(
+        _stretches(run, by_place),
+        _stretches(batch.sequence[places], by_place),
+        _stretches(batch.lengths(places), by_place),
+        batch.payloads(places, by_place),
+        _stretches(clients.astype(U32), by_client),
+        _stretches((client_rows[1:] - client_rows[:-1]).astype(U32), by_client),
+        _stretches(publication, by_row),
+        _stretches(rows.matches, by_row),
+        _stretches(rows.numbers, hit_bounds.tolist()),
+        strict=True,
+    )
+    used = runs.tolist()
+    own_runs = [used[begin:end] for begin, end in pairwise(run_bounds.tolist())]
+    delivered = np.zeros(len(batch.run), np.bool_)
+    delivered[places] = True
+    counts = np.bincount(batch.run[delivered]).tolist()
+    matched = {at: count for at, count in enumerate(counts) if count}
+    return matched, list(map(Part, slots[client_bounds[:-1]].tolist(), own_runs, columns))
+
+
+def _stretches(column: Column, bounds: list[int]) -> list[bytes]:
+    data, size = column.tobytes(), column.itemsize
+    return [data[size * begin : size * end] for begin, end in pairwise(bounds)]

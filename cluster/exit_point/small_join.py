@@ -1,0 +1,111 @@
+"""The result of `join.py` in plain Python, for the few notifications of a lone message or a round of devices.
+
+If one matcher has all hits, and one connection point all their clients, the columns of the Result are nearly those of
+the Deliver. Other answers are merged publication by publication.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from functools import partial
+from itertools import accumulate, chain, groupby, repeat
+from operator import attrgetter
+
+from cluster.exit_point.join import Joined, Part
+from cluster.exit_point.matched import Found, merge
+from cluster.exit_point.shared_groups import keep_one_member, members_of
+from cluster.messages import SESSION_BITS, Result, Run, slot_of
+from cluster.messages.ids import SESSION_MASK
+from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
+
+NOTIFICATIONS_MOST = 256
+MERGED_MOST = 100
+"""Above so many notifications numpy is faster; the lower limit is for answers that must be merged or split first."""
+
+_count = attrgetter("count")
+
+
+def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined | None:
+    """Return what `join` does; None if there are so many notifications that `join` is faster."""
+    size = sum([len(answer.matches) for answer in answers]) // 4
+    if size > NOTIFICATIONS_MOST:
+        return None
+    if len(answers) == 1 and not (skipped or answers[0].members or 0 in unpack(UINT32, answers[0].notifications)):
+        clients = unpack(UINT64, answers[0].clients)
+        if min(clients) >> SESSION_BITS == max(clients) >> SESSION_BITS:
+            (hits,) = answers
+            matched, run, sequence = _located(runs, unpack(UINT32, hits.matched))
+            columns = (run, sequence, hits.lengths, hits.payload, *_by_client(hits, clients))
+            return matched, [Part(clients[0] >> SESSION_BITS, list(matched), columns)]
+    if size > MERGED_MOST:
+        return None
+    found = merge(answers)
+    if members := members_of(answers):
+        keep_one_member(runs, found, members)
+    places = sorted([place for place, (_, clients) in found.items() if clients and place not in skipped])
+    rows: defaultdict[int, list[int]] = defaultdict(list)
+    for place in places:
+        for client in found[place][1]:
+            rows[client].append(place)
+    parts = [_part(runs, found, slot, list(clients), rows) for slot, clients in groupby(sorted(rows), slot_of)]
+    return _located(runs, places)[0], parts
+
+
+def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: dict[int, list[int]]) -> Part:
+    """Return the part of the connection point with these clients. `rows` has the publications of each client."""
+    notified = [place for client in clients for place in rows[client]]
+    numbers = [found[place][1][client] for client in clients for place in rows[client]]
+    places = sorted(set(notified))
+    payloads = [found[place][0] for place in places]
+    matched, run, sequence = _located(runs, places)
+    columns = (
+        run,
+        sequence,
+        pack(UINT32, map(len, payloads)),
+        b"".join(payloads),
+        pack(UINT32, [client & SESSION_MASK for client in clients]),
+        pack(UINT32, [len(rows[client]) for client in clients]),
+        pack(UINT32, map(partial(bisect_left, places), notified)),
+        pack(UINT32, [len(one) // 4 for one in numbers]),
+        b"".join(numbers),
+    )
+    return Part(slot, list(matched), columns)
+
+
+def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
+    """Return how many of these publications each run has, and their columns `run` and `sequence`."""
+    if sum(map(_count, runs)) == len(runs):
+        sequences = [runs[place].first_sequence for place in places]
+        return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
+    firsts = list(accumulate(map(_count, runs), initial=0))
+    matched: dict[int, int] = {}
+    run: list[int] = []
+    sequences = []
+    for place in places:
+        at = bisect_right(firsts, place) - 1
+        matched[at] = matched.get(at, 0) + 1
+        run.append(len(matched) - 1)
+        sequences.append(runs[at].first_sequence + place - firsts[at])
+    return matched, pack(UINT32, run), pack(UINT64, sequences)
+
+
+def _by_client(hits: Result, clients: list[int]) -> tuple[bytes, bytes, bytes, bytes, bytes]:
+    """Return the columns of Deliver from `sessions` on."""
+    if clients.count(clients[0]) == len(clients):
+        session, count = pack(UINT32, [clients[0] & SESSION_MASK]), pack(UINT32, [len(clients)])
+        return session, count, pack(UINT32, range(len(clients))), hits.matches, hits.numbers
+    counts = Counter(sorted(clients))
+    per_publication = unpack(UINT32, hits.notifications)
+    publication = list(chain.from_iterable(map(repeat, range(len(per_publication)), per_publication)))
+    matches = unpack(UINT32, hits.matches)
+    numbers = cut(hits.numbers, [4 * count for count in matches])
+    order = sorted(range(len(clients)), key=clients.__getitem__)
+    return (
+        pack(UINT32, [client & SESSION_MASK for client in counts]),
+        pack(UINT32, counts.values()),
+        pack(UINT32, map(publication.__getitem__, order)),
+        pack(UINT32, map(matches.__getitem__, order)),
+        b"".join(map(numbers.__getitem__, order)),
+    )
