@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cluster.messages import Authenticated
-from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, question_of, read_answer
+from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, question_of, read_answer
 from cluster.users.gate import DirectoryCheck, LoginRequest
 
 NICENESS = 5
@@ -62,7 +62,12 @@ class Authenticator:
         self._tell(Authenticated(connection, result))
 
     async def _ask(self, connection: int, check: DirectoryCheck) -> None:
-        self._tell(Authenticated(connection, await ask_directory(check.hook, check.request)))
+        try:
+            answer = await ask_directory(check.hook, check.request)
+        except Exception as error:  # without an answer the login would occupy its place among the checks for good
+            log.error("the directory could not be asked", exc_info=error)
+            answer = DirectoryAnswer(failure=type(error).__name__)
+        self._tell(Authenticated(connection, answer))
 
     def close(self) -> None:
         """Cancel the checks that are not done."""
@@ -109,7 +114,12 @@ async def _exchange(hook: Hook, question: bytes) -> bytes:
 
 @lru_cache(maxsize=4)
 def _context(ca: str | None) -> ssl.SSLContext:
-    return ssl.create_default_context(cadata=ca)
+    """Return the context for a directory. Raises ValueError rather than trust the system's authorities instead."""
+    if ca is None:
+        return ssl.create_default_context()
+    if not (certificates := certificates_in(ca)):
+        raise ValueError("hook.ca has no certificate")
+    return ssl.create_default_context(cadata=certificates)
 
 
 class _Received:

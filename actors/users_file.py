@@ -3,8 +3,11 @@
 Whoever changes the file, or hands it over, holds a lock on its folder meanwhile. So two commands at the same time lose
 nothing, and the coordinator never gets an older version after a newer one.
 
-`kittiwake up` looks at the file's time stamp each second. It also notices when the coordinator has another version than
-it was given, which brings a change to a coordinator that was away when `kittiwake user` made it.
+`kittiwake up` looks each second at the time stamps of the file and of the files that it names. It also notices when the
+coordinator has another version than it was given, which brings a change to a coordinator that was away when
+`kittiwake user` made it.
+
+The last good texts of the named files are stored beside the file, in `.NAME.last-good`.
 """
 
 from __future__ import annotations
@@ -17,21 +20,76 @@ import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+import msgspec
+
 from actors.succession import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.users.document import encode, read_users
+from cluster.users.document import UsersDocument, encode, read_users, users_from
+from cluster.users.named_files import NamedFiles
 
 LOCK_S = 20.0
 """How long to wait for others who change the file."""
 LOOK_S = 1.0
 AGAIN_S = 0.1
 """Between two attempts to reach a coordinator that starts."""
-KEYS_S = 60.0
-"""Between two looks at the other files that the file names: keys of whoever signs tokens, certificates."""
 
 Stamp = tuple[int, int, int] | None
+
+
+class UsersReader:
+    """Reads the users' file, with the last good text in place of a damaged file that it names.
+
+    damage: a message for each such file, as of the last reading.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._copy = path.with_name(f".{path.name}.last-good")
+        self._last_good: dict[str, str] = {}
+        self._stamps: dict[Path, Stamp] = {path: None}
+        self._is_saved = True
+        self.damage: list[str] = []
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether the file, or one that it names, has changed since the last reading."""
+        return any(stamp_of(path) != stamp for path, stamp in self._stamps.items())
+
+    def read(self, text: str | None = None, *, is_strict: bool = False) -> UsersDocument:
+        """Return the users. Raises ConfigError.
+
+        text: to be read in place of the file's own. is_strict: as in NamedFiles.
+        """
+        named = NamedFiles(self._last_good | (self._stored() if self._is_saved else {}), is_strict)
+        # Taken before the reading, so that a change during it is noticed. A new file is simply read once more.
+        before = {path: stamp_of(path) for path in self._stamps}
+        try:
+            if text is None:
+                document = read_users(self._path, named)
+            else:
+                document = users_from(text.encode(), str(self._path), self._path.parent, named)
+        finally:
+            self._stamps = {path: before.get(path) for path in (self._path, *map(Path, named.paths))}
+        self._last_good, self.damage = named.last_good, named.damage
+        return document
+
+    def save(self) -> None:
+        """Store the last good texts for other processes. The caller holds the lock."""
+        try:
+            if self._last_good != self._stored():
+                write_users(self._copy, msgspec.json.encode(self._last_good).decode())
+        except OSError:
+            self._is_saved = False  # a read-only folder: this process has newer texts than the copy
+        else:
+            self._is_saved = True
+
+    def _stored(self) -> dict[str, str]:
+        try:
+            return msgspec.json.decode(self._copy.read_bytes(), type=dict[str, str])
+        except (OSError, ValueError, msgspec.DecodeError):
+            return {}
 
 
 class UsersFile:
@@ -45,15 +103,16 @@ class UsersFile:
         self._path = config.users_file
         self._must_be_there = config.users is not None
         self._say = say
-        self._stamp: Stamp = None
+        self._reader = UsersReader(self._path)
         self._version: int | None = None
         self._failed = ""
-        self._reread_s: float | None = None
+        self._is_refused = False
+        self._is_due = False
 
     def check(self) -> None:
         """Raise ConfigError if the cluster must not start: for a mistake in the file, or for want of it."""
         if self._path.exists():
-            read_users(self._path)
+            self._reader.read(is_strict=True)
         elif self._must_be_there:
             raise ConfigError(
                 f"users: {self._path} is not there; `kittiwake user add NAME --role ROLE` makes it, with a first user"
@@ -83,44 +142,49 @@ class UsersFile:
                 if time.monotonic() > deadline:
                     raise
                 await asyncio.sleep(AGAIN_S)
-        if self._failed:
+        if self._is_refused:
             raise ConfigError(self._failed)
 
     async def keep(self, admin: Admin) -> None:
         """Hand over each change of the file; never returns."""
         while True:
             await asyncio.sleep(LOOK_S)
-            # The coordinator is being replaced, or the folder is away: the next look will do.
-            with contextlib.suppress(KittiwakeError, OSError):
+            try:
                 await self._look(admin)
+            except (KittiwakeError, OSError):
+                self._is_due = True  # the coordinator is being replaced, or the folder is away
 
     async def _look(self, admin: Admin) -> None:
-        stamp = stamp_of(self._path)
-        if stamp is None and not self._version:
+        if not self._version and stamp_of(self._path) is None:
             return  # there are no users
         state = await admin.users()
         known = state["version"] == self._version and state["failed"] == self._failed
-        if not known or stamp != self._stamp or (self._reread_s is not None and time.monotonic() > self._reread_s):
+        if not known or self._is_due or self._reader.has_changed:
             await self._hand_over(admin)
 
     async def _hand_over(self, admin: Admin) -> None:
         async with locked(self._path):
-            self._stamp = stamp_of(self._path)
             try:
-                document = await asyncio.to_thread(read_users, self._path)
-            except ConfigError as error:
-                if str(error) != self._failed:
-                    self._failed = str(error)
-                    self._say(f"the users stay as they were: {error}")
+                document = await asyncio.to_thread(self._reader.read)
+            except Exception as error:  # whatever a file causes, later changes must still be handed over
+                reason = str(error) if isinstance(error, ConfigError) else f"{self._path}: {error!r}"
+                self._is_refused = True
+                self._report(reason, "the users stay as they were: ")
                 state = await admin.users(failed=self._failed)
             else:
-                self._failed = ""
-                names_files = document.tokens is not None or document.hook is not None
-                self._reread_s = time.monotonic() + KEYS_S if names_files else None
-                state = await admin.users(encode(document), failed="")
+                self._is_refused = False
+                self._reader.save()
+                self._report("\n".join(self._reader.damage))
+                state = await admin.users(encode(document), failed=self._failed)
                 if self._version is not None and state["version"] != self._version:
                     self._say(f"{self._path} has changed, and its users hold from here on")
-        self._version = state["version"]
+        self._version, self._is_due = state["version"], False
+
+    def _report(self, failed: str, prefix: str = "") -> None:
+        """Record what is wrong with the files, "" for nothing, and report it if it is new."""
+        if failed and failed != self._failed:
+            self._say(prefix + failed)
+        self._failed = failed
 
 
 def stamp_of(path: Path) -> Stamp:

@@ -21,8 +21,9 @@ from actors.commands.user_change import Edit, change, open_connections, read_tex
 from actors.commands.user_check import verdicts
 from actors.commands.user_list import show_users
 from actors.run_files import running
+from actors.users_file import UsersReader
 from cluster.config import Config
-from cluster.users.document import NAME, User, UsersDocument, users_from
+from cluster.users.document import NAME, NAME_RULE, User, UsersDocument
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
 from cluster.users.secrets import (
     MADE_BYTES,
@@ -93,7 +94,7 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
         if name in users:
             raise CommandFailure(f"{name} is a user already; `kittiwake user rotate {name}` gives another secret")
         if NAME.fullmatch(name) is None:
-            raise CommandFailure(f"{name!r}: a name has 1 to 64 letters, digits, dots, hyphens, _ and @")
+            raise CommandFailure(f"{name!r}: {NAME_RULE}")
         if role not in roles:
             wrong = "which role?" if role is None else f"there is no role {role!r}."
             there = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
@@ -187,7 +188,7 @@ def remove(name: str, config_path: str | None) -> None:
     config = _config(config_path)
 
     def edit(text: str, source: str) -> str:
-        document = _read(text, source, config)
+        document = UsersReader(config.users_file).read(text)
         _user_in(document, name)
         if len(document.users) == 1 and document.tokens is None and document.hook is None:
             raise CommandFailure(
@@ -256,10 +257,6 @@ def _config(path: str | None) -> Config:
     return config if one is None else one.config
 
 
-def _read(text: str, source: str, config: Config) -> UsersDocument:
-    return users_from(text.encode(), source, config.users_file.parent)
-
-
 def _user_in(document: UsersDocument, name: str) -> User:
     """Return the user of this name. Raises CommandFailure."""
     if name not in document.users:
@@ -273,7 +270,7 @@ def _edit_of(config: Config, name: str, changed: Callable[[User, Collection[str]
     """Return the change of the file that makes another user of the one with this name. changed: also gets the roles."""
 
     def edit(text: str, source: str) -> str:
-        document = _read(text, source, config)
+        document = UsersReader(config.users_file).read(text)
         return with_user(text, name, changed(_user_in(document, name), document.roles), source)
 
     return edit

@@ -15,11 +15,11 @@ from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.commands.options import plural
 from actors.run_files import running
-from actors.users_file import locked, write_users
+from actors.users_file import UsersReader, locked, write_users
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.users.document import UsersDocument, encode, read_users, users_from
+from cluster.users.document import UsersDocument, encode
 from cluster.users.editing import NEW_FILE
 
 IN_FORCE_S = 30.0
@@ -34,7 +34,15 @@ def users_of(path: Path) -> UsersDocument:
     """Return who the users are. Raises KittiwakeError if there are none."""
     if not path.exists():
         raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {path}")
-    return read_users(path)
+    reader = UsersReader(path)
+    document = reader.read()
+    _warn(reader)
+    return document
+
+
+def _warn(reader: UsersReader) -> None:
+    for warning in reader.damage:
+        click.echo(f"warning: {warning}", err=True)
 
 
 def read_text(path: Path) -> str:
@@ -54,8 +62,11 @@ async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
     admin = admin_for(config)
     async with locked(path):
         after = edit(read_text(path), str(path))
-        document = await asyncio.to_thread(users_from, after.encode(), str(path), path.parent)
+        reader = UsersReader(path)
+        document = await asyncio.to_thread(reader.read, after)
         write_users(path, after)
+        reader.save()
+        _warn(reader)
         if secret is not None:
             click.echo("the secret, which is not shown again:", err=True)
             click.echo(secret)
@@ -63,7 +74,7 @@ async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
             click.echo(f"written to {path}; it holds when the cluster starts", err=True)
             return
         try:
-            state = await admin.users(encode(document), failed="")
+            state = await admin.users(encode(document), failed="\n".join(reader.damage))
         except KittiwakeError as error:
             later = "`kittiwake up` hands it over as soon as it can"
             raise CommandFailure(f"not in force yet: {error}; {later}") from error

@@ -7,6 +7,7 @@ Everything else happens in callbacks of the transport.
     redirect    a durable session is kept by another connection point: the client goes there at once
     move        the connection point is about to leave: the client goes on at another one, and keeps the former
                 connection for what still comes on it (`move.py`)
+    renewal     halfway to the end of its token, the client sends a new one on the open connection
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from cluster.client.publishing import Offer
 from cluster.client.requests import Request
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
+from cluster.wire.frames import TokenRenewed
 
 if TYPE_CHECKING:
     from cluster.client.client import Client
@@ -42,6 +44,8 @@ ATTEMPT_TIMEOUT_S = 5.0
 """From opening the transport to Welcome; longer, and the next host is tried. A connector may have a `patience_s`."""
 PASSWORD_TIMEOUT_S = 10.0
 """How long a function may take to return the password for one login."""
+RENEWAL_S_MIN = 0.1
+"""The shortest wait before a renewal: the function may return the same token until that has nearly expired."""
 NAMED_KEPT = 8
 """How many older addresses a client remembers of those that the broker has named."""
 STEADY_S = 10.0
@@ -104,6 +108,7 @@ class ClientConnection:
         self._former: Link | None = None
         """While the client moves: the connection to the connection point that it leaves."""
         self._former_handle: asyncio.TimerHandle | None = None
+        self._renewal: asyncio.Task[None] | None = None
 
     def start(self) -> tuple[asyncio.Future[None], asyncio.Task[None]]:
         """Begin to connect; return `first` and `supervisor`."""
@@ -152,6 +157,8 @@ class ClientConnection:
                 return
             if opened:
                 self._client._notices.lost(self.trouble)
+            elif self.count:
+                self._client._notices.not_connected(self.trouble)
             if opened and not self.reconnect:
                 self._client._fail(ConnectionLostError(self.trouble))
                 return
@@ -195,6 +202,7 @@ class ClientConnection:
             return opened, reason
         finally:
             self._password = ""
+            self._plan_renewal(None)
             # On every way out, cancellation by close() alone left to flush its goodbye.
             if self._client._failure is None and not link.parted:
                 link.end("the attempt was given up")
@@ -212,6 +220,27 @@ class ClientConnection:
             raise OSError(f"the function that gives the password has raised {type(error).__name__}") from error
         self.password_error = None
         return password
+
+    def _plan_renewal(self, ends_in_ms: int | None) -> None:
+        """Replace the planned renewal. ends_in_ms: the time until the login ends; None for no renewal."""
+        if self._renewal is not None:
+            self._renewal.cancel()
+            self._renewal = None
+        if ends_in_ms is not None and self._credentials.renews:
+            self._renewal = asyncio.create_task(self._renew(ends_in_ms / 1000))
+
+    async def _renew(self, left_s: float) -> None:
+        """Send a new token when half of the time is over; if the function fails, after half of the rest."""
+        while True:
+            left_s /= 2
+            await asyncio.sleep(max(left_s, RENEWAL_S_MIN))
+            try:
+                self._protocol.renew(await self._read_password())
+            except (OSError, ConfigError) as error:
+                self._client._notices.renewed(str(error))
+            else:
+                self._client._flush()
+                return
 
     def _broken(self, error: BaseException) -> None:
         """End the client after a broken invariant: whoever waits is told, and the event loop's handler logs it."""
@@ -272,12 +301,16 @@ class ClientConnection:
             self._client._progressed((outcome,))
         elif isinstance(outcome, Request):
             self._client._answered(outcome)
+        elif isinstance(outcome, TokenRenewed):
+            self._client._notices.renewed(outcome.refusal)
+            self._plan_renewal(outcome.ends_in_ms)
         elif isinstance(outcome, Opened):
             self._client._packer.limits = publication_limits(outcome.welcome)
             self.count += 1
             self._client._notices.opened(outcome.welcome.resumed)
             if self._protocol.left_behind:
                 self._client._look_at_held()
+            self._plan_renewal(outcome.welcome.ends_in_ms)
             link.start_heartbeat(outcome.welcome.heartbeat_ms / 1000)
             if not link.opened.done():
                 link.opened.set_result(True)

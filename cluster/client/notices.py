@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3
+REASONS_LOGGED = 16
+"""Different reasons for failed attempts that are logged during one outage."""
 FILTER_SHOWN = 100
 """Characters of a filter."""
 
@@ -27,6 +29,8 @@ class Notices:
         self._client = client
         self._lost_at: float | None = None
         self._sessions = 0
+        self._reasons: set[str] = set()
+        self._not_renewed = ""
 
     def lost(self, reason: str) -> None:
         """Log that the connection was lost, and why."""
@@ -36,9 +40,22 @@ class Notices:
             then = "trying to connect again" if client._connection.reconnect else "the client ends"
             LOG.warning("%s: connection lost: %s; %s", client.client_id, reason, then)
 
+    def not_connected(self, reason: str) -> None:
+        """Log why an attempt to connect again has failed, unless that reason was logged during this outage."""
+        if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED and not self._client._leaving:
+            self._reasons.add(reason)
+            LOG.warning("%s: cannot connect: %s; still trying", self._client.client_id, reason)
+
+    def renewed(self, failure: str) -> None:
+        """Log why the token was not renewed, unless the last attempt failed alike. failure: "" after a success."""
+        if failure and failure != self._not_renewed:
+            LOG.warning("%s: the token was not renewed: %s; still trying", self._client.client_id, failure)
+        self._not_renewed = failure
+
     def opened(self, resumed: bool) -> None:
         """Log that the client is connected again. resumed: the broker still had the durable session."""
         client = self._client
+        self._reasons.clear()
         if self._lost_at is not None:
             away_s = asyncio.get_running_loop().time() - self._lost_at
             self._lost_at = None

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from cluster.client.inbox import Inbox
 from cluster.client.publishing import Offer
 from cluster.client.requests import Request
-from cluster.wire.frames import Welcome
+from cluster.wire.frames import TokenRenewed, Welcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,4 +47,4 @@ class Restored:
     """The client moves, and its new connection now holds every subscription that the former one holds."""
 
 
-Outcome = Opened | Arrived | Ended | Moving | Restored | Offer | Request
+Outcome = Opened | Arrived | Ended | Moving | Restored | TokenRenewed | Offer | Request

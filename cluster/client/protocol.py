@@ -59,7 +59,9 @@ from cluster.wire.frames import (
     Ping,
     Pong,
     Refused,
+    RenewToken,
     ServerFrame,
+    TokenRenewed,
     Welcome,
 )
 
@@ -67,6 +69,9 @@ SERVER_FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame from the broker is taken for damage, or for somebody who speaks another protocol: four letters of
 ASCII read as a length are more than this. Far above what a connection point puts into one."""
 SILENT_TICKS_MAX = 3
+LOGIN_RETRIES = 20
+"""How often in a row a client that was logged in before tries again after a refused login: the broker may not have the
+issuer's new key yet, or may have locked the name for a while. With the default delays that takes about 75 s."""
 
 State = Literal["no connection", "greeting", "open", "leaving", "ended"]
 _PONG = encode_frame(Pong())
@@ -126,6 +131,7 @@ class ClientProtocol:
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._output: list[bytes] = []
         self._silent_ticks = 0
+        self._refused_logins = 0
         self._told_restored = False
         self._told_aside = False
         """The broker may hold some subscriptions as set aside."""
@@ -177,6 +183,11 @@ class ClientProtocol:
         self.requests.disconnected()
         if self.former is not None:
             self.former.disconnected()
+
+    def renew(self, token: str) -> None:
+        """Send a new token for the open connection."""
+        if self.state == "open":
+            self._output.append(encode_frame(RenewToken(token)))
 
     def leave(self, *, end_session: bool = False) -> None:
         """Say goodbye, after reporting what was read. end_session: a durable session ends too."""
@@ -293,6 +304,8 @@ class ClientProtocol:
                 outcomes.append(Moving(frame.addresses))
         elif isinstance(frame, Dropped):
             self.delivery.drop(frame)
+        elif isinstance(frame, TokenRenewed):
+            outcomes.append(frame)
         else:
             raise CodecError(f"{type(frame).__name__} came where it is not due")
 
@@ -303,6 +316,9 @@ class ClientProtocol:
             again = self._renews_password
             if not again:
                 reason += "; a client renews it by itself if `password` is a function"
+        elif bye.code == "login" and self.state == "greeting" and self.welcome is not None:
+            self._refused_logins += 1
+            again = self._refused_logins <= LOGIN_RETRIES
         elif bye.code == "too_large" and self.state == "greeting":
             reason += "; for a long password or token client_limits.first_frame_bytes may be up to 8192"
         self.state = "ended"
@@ -439,6 +455,7 @@ class ClientProtocol:
         if len(welcome.held) % 4:
             raise CodecError("Welcome.held is not a column of uint32")
         self.state = "open"
+        self._refused_logins = 0
         if self.welcome is None and welcome.context:
             self.requests.context = welcome.context  # an earlier program has left it in the durable session
         self.welcome = welcome

@@ -24,7 +24,7 @@ from cluster.messages import Definition
 from cluster.wire.frames import Define
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE, SHARED_PREFIX
 
-NAME: Final = re.compile(r"\w[\w.@/-]*")
+NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
 """Of filter and rule together. Every connection point gets all definitions at each change."""
@@ -112,7 +112,7 @@ def _check_name(name: str) -> None:
     if NAME.fullmatch(name) is None or len(name.encode()) > NAME_BYTES:
         raise RefusedError(
             f"{name[:NAME_BYTES]!r} cannot name a condition: a name has 1 to {NAME_BYTES} bytes of letters, digits "
-            "and _ . @ / -, and begins with a letter or digit",
+            f"and _ . @ : | / -, and begins with a letter or digit, but not with {SHARED_PREFIX!r}",
             code="name",
         )
 

@@ -3,6 +3,7 @@
     Hello     ->  the gate (`cluster/users/gate.py`) lets the client in, refuses it, or names a check that takes long
     a check   ->  Authenticate; the client's frames wait until Authenticated has the result
     refused   ->  the client is told a second after its Hello, with the next Tick
+    renewal   ->  a new token of the same user extends the login; a refused one changes nothing
 
 So it takes the same time to refuse an unknown name as a wrong secret, and whoever guesses has to wait. Refusals are
 told in the order of the Hellos: while passwords are being checked all of them take longer, and not only those of users
@@ -15,8 +16,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from cluster.connection_point.connections import Connections
-from cluster.connection_point.records import Connection
+from cluster.connection_point.connections import TOKEN_FRAME_BYTES, Connections
+from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.shared import LOGINS_FOR, Shared
 from cluster.messages import Authenticate, Authenticated, Users
 from cluster.users.directory import DirectoryAnswer
@@ -32,6 +33,7 @@ longer than `login_ms`."""
 DIRECTORY_MS = 2000
 """How long a directory may take to answer."""
 TOO_MANY = LoginRefused("too_many", "too many logins are being checked", "too many logins are being checked")
+TOO_LONG = LoginRefused("too_large", "the token is too long", "the token is too long")
 
 
 @dataclass(slots=True)
@@ -121,11 +123,28 @@ class Authentication:
 
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
         """Note who the client is; return its Hello without the secret, of which nobody has any more need."""
-        connection.permission = found.permission
+        connection.permission, connection.guest = found.permission, found.guest
         connection.is_renamed = found.client_id != attempt.hello.client_id
         if found.ends_ms is not None:
             connection.ends_ms = attempt.began_ms + found.ends_ms - attempt.time_ms
         return msgspec.structs.replace(attempt.hello, client_id=found.client_id, password="")
+
+    def renew(self, connection: Connection, token: str) -> frames.TokenRenewed:
+        """Validate a new token for a connection, and return the answer."""
+        now_ms, user = self._shared.now_ms, connection.permission.user
+        if connection.ends_ms is None:
+            return frames.TokenRenewed(None, "this login is not by a token")
+        time_ms = max(connection.now_us, self._shared.time_us) // 1000  # the frame may have waited
+        found = self._shared.gate.renew(user, token, time_ms) if len(token) <= TOKEN_FRAME_BYTES else TOO_LONG
+        if isinstance(found, LoginRefused):
+            self._connections.refusal_log.write(
+                f"token refused: user {user!r}", connection.address, found.logged_reason
+            )
+            return frames.TokenRenewed(connection.ends_in_ms(now_ms), found.reason)
+        assert found.ends_ms is not None, "a token without an end"
+        connection.permission, connection.guest = found.permission, found.guest
+        connection.ends_ms = now_ms + found.ends_ms - time_ms
+        return frames.TokenRenewed(connection.ends_in_ms(now_ms))
 
     def _refuse(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
         attempt.bye = Bye(refused.code, refused.reason)
@@ -157,10 +176,14 @@ class Authentication:
         """
         gate = self._shared.gate
         changed = gate.install(users)
+        logins: list[Connection | Session] = [*self._shared.connections.values(), *self._shared.sessions.values()]
+        for login in logins:
+            if login.guest is not None and gate.permission(login.permission.user, login.guest) != login.permission:
+                changed.add(login.permission.user)
         for connection in list(self._shared.connections.values()):
             if connection.permission.user not in changed or connection.is_judged:
                 continue
-            permission = gate.permission(connection.permission.user)
+            permission = gate.permission(connection.permission.user, connection.guest)
             if permission is not None:
                 connection.permission = permission
             elif connection.session is not None or connection.asked is not None:

@@ -131,6 +131,9 @@ class ClientRequests:
                 connection.allowance -= TURN_US
                 parts.filter_work.spend(connection, cost_us)
                 self._shared.write(session, frames.Done(request))
+            case frames.RenewToken(token):
+                connection.allowance -= TURN_US
+                parts.login.renew(connection, session, token)
             case frames.Pong():
                 parts.connections.pong(connection, session)
             case frames.Goodbye(end_session, expires_s):

@@ -35,13 +35,13 @@ LONG: Final = 100
 class FilterWork:
     """The budgets of all users.
 
-    _users:   by user, what `filter_ms_per_s` is, and the budget that was made for it.
+    _users:   the budgets by user and `filter_ms_per_s`: one user's tokens may name roles with different limits.
     _waiting: the connections whose next frame has to wait for a budget.
     """
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
-        self._users: dict[str, tuple[int, Bucket]] = {}
+        self._users: dict[tuple[str, int], Bucket] = {}
         self._others = Bucket(COSTLY_US_MOST, 1000 * COSTLY_US_MOST / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()
 
@@ -52,11 +52,10 @@ class FilterWork:
             return self._others
         if limit is None:
             return None
-        found = self._users.get(user)
-        if found is None or found[0] != limit:
-            bucket = Bucket(1000 * BURST_S * limit, 1000 * BURST_S, self._shared.now_ms)
-            found = self._users[user] = limit, bucket
-        return found[1]
+        bucket = self._users.get((user, limit))
+        if bucket is None:
+            bucket = self._users[user, limit] = Bucket(1000 * BURST_S * limit, 1000 * BURST_S, self._shared.now_ms)
+        return bucket
 
     def must_wait(self, connection: Connection, filter: str | None) -> bool:
         """Tell whether a request has to wait because the budget for filters is used up.
@@ -94,8 +93,8 @@ class FilterWork:
 
     def tidy(self) -> None:
         """Forget the budgets of which nothing is used; called now and then."""
-        for user in [user for user, (_, bucket) in self._users.items() if self._is_full(bucket)]:
-            del self._users[user]
+        for key in [key for key, bucket in self._users.items() if self._is_full(bucket)]:
+            del self._users[key]
 
     def _is_full(self, bucket: Bucket) -> bool:
         bucket.refill(self._shared.now_ms)

@@ -143,6 +143,7 @@ class Login:
         session.instance = hello.instance
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules
+        session.guest = connection.guest
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)
         self._connections.logged_in(connection)
@@ -155,6 +156,14 @@ class Login:
         if session.durable is None:
             self._sessions.welcome(session, False, [])
         self._shared.out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
+
+    def renew(self, connection: Connection, session: Session, token: str) -> None:
+        """Extend a login by a new token, whose role then applies to the session."""
+        answer = self._authentication.renew(connection, token)
+        session.guest = connection.guest
+        if connection.permission != session.permission:
+            self._receive_permissions.hold(session, connection.permission)
+        self._shared.write(session, answer)
 
     def forget_durable(self, client_id: str) -> None:
         """End the durable session of an MQTT client that begins anew, unless it is connected to it again."""

@@ -256,7 +256,7 @@ class ConnectionPoint:
     def _publish_will(self, connection: Connection) -> None:
         """Publish what a client has left for its sudden end, if it did not end by itself and its user may still be
         here. During a recovery nothing can be published."""
-        may_publish = self._shared.gate.permission(connection.permission.user) is not None
+        may_publish = self._shared.gate.permission(connection.permission.user, connection.guest) is not None
         for frame in self._mqtt.farewell(connection) if self._mqtt.clients else ():
             if may_publish and not self._client_requests.must_wait(connection, frame):
                 try:

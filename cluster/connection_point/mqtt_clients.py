@@ -37,7 +37,6 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import Settings
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.reader import KnownTopics
-from cluster.users.gate import owner_of
 from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.frames import Bye, ClientFrame
 
@@ -56,6 +55,7 @@ class MqttClient:
     has_left: the socket is gone, and what came before is still to be published.
     is_told:  the machine knows that the connection has ended.
     home:     the connection point that has its session; None for this one.
+    accepted: its connection here, which has its login also after the client was forwarded to its home.
     """
 
     event: ClientConnected
@@ -65,6 +65,7 @@ class MqttClient:
     has_left: bool = False
     is_told: bool = False
     home: int | None = None
+    accepted: Connection | None = None
 
 
 class MqttClients:
@@ -129,7 +130,7 @@ class MqttClients:
         connection = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=has_users)
         self.clients[number] = MqttClient(event, connection)
         self._connect(number, event.address, event.certificate_name)
-        accepted = self._shared.connections.get(number)
+        accepted = self.clients[number].accepted = self._shared.connections.get(number)
         if accepted is not None:
             accepted.is_translated = True
             connection.link.direct = DirectIntake(self._shared, intake, accepted)
@@ -180,8 +181,10 @@ class MqttClients:
                 self._touched[number] = client
 
     def _tell_figures(self, client: MqttClient) -> None:
-        values = self._system.current()
-        permission = self._shared.gate.permission(owner_of(client.connection.link.client_id))
+        values, accepted = self._system.current(), client.accepted
+        permission = (
+            None if accepted is None else self._shared.gate.permission(accepted.permission.user, accepted.guest)
+        )
         if values is not None and permission is not None:
             client.connection.tell_figures(values, permission.admits)
             self._touched[client.event.connection] = client

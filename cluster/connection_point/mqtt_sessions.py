@@ -71,7 +71,7 @@ class MqttSessions:
         self._journal.changed(durable)
         if isinstance(frame, SetWill):
             state.will, state.will_delay_s = frame.will, frame.delay_s
-            state.guest = None if frame.will is None else self._shared.gate.guest_login(session.permission.user)
+            state.guest = None if frame.will is None else connection.guest
             return
         _update(state.sent, frame.sent)
         _update(state.received, frame.received)
@@ -115,7 +115,7 @@ class MqttSessions:
             self._early.append((session, will, durable.mqtt.guest))
 
     def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
-        permission = self._shared.gate.stored_permission(owner_of(session.client_id), guest)
+        permission = self._shared.gate.permission(owner_of(session.client_id), guest)
         if permission is not None:
             self._publishers.publish(session, permission, will)
 

@@ -114,7 +114,7 @@ class ReceivePermissions:
         self._waiting.append(session)
 
     def install(self, changed: set[str]) -> None:
-        """Take note that the users have changed; changed: as `Gate.install` returns it."""
+        """Take note that the users have changed; changed: as `Authentication.install` returns it."""
         self._is_told = False
         for session in list(self._shared.sessions.values()) if changed else ():
             if session.connection is not None:
@@ -129,7 +129,7 @@ class ReceivePermissions:
         Where its user has none, it waits: the user may be disabled, be somebody who is not in the file and has to log
         in first, or be added later, if the session is older than the users.
         """
-        permission = self._shared.gate.permission(owner_of(session.client_id))
+        permission = self._shared.gate.permission(owner_of(session.client_id), session.guest)
         if permission is None:
             return
         if permission is EVERYTHING_ALLOWED and session.durable is not None and not session.durable.is_owned:

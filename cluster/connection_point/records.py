@@ -22,6 +22,7 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader
 from cluster.wire.frames import Bye
+from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class Connection:
     address, certificate_name: see ClientConnected.
     is_judged:  the login is being judged, or refused and not told yet; frames wait.
     permission: what the client may do, once it is known who it is.
+    guest:      what its token or the directory has granted; see `LoggedIn`.
     counted:    the user among whose connections it is counted, though there may be no users meanwhile; "" for none.
     is_renamed: the client id that counts is not the one in its Hello.
     ends_ms:    when the login ends, on the clock of Tick; None for never.
@@ -74,6 +76,7 @@ class Connection:
     certificate_name: str = ""
     is_judged: bool = False
     permission: Permission = EVERYTHING_ALLOWED
+    guest: GuestLogin | None = None
     counted: str = ""
     is_renamed: bool = False
     ends_ms: int | None = None
@@ -96,6 +99,10 @@ class Connection:
     def awaits_login(self) -> bool:
         """Whether the client has said Hello, and more must be known before it is let in or refused."""
         return self.is_judged or self.asked is not None
+
+    def ends_in_ms(self, now_ms: int) -> int | None:
+        """Return the time until the login ends; None if it never does."""
+        return None if self.ends_ms is None else max(0, self.ends_ms - now_ms)
 
 
 @dataclass(slots=True)
@@ -238,6 +245,7 @@ class Session:
     connection:  the number of its connection; None while a durable session has none.
     key:         names the client to other layers, for what it receives.
     permission:  of the user that it belongs to.
+    guest:       that of its last connection to this process.
     guard:       keeps from the client what it may not receive, after the permission has changed; None if that is all.
     outbox:      its queue; of a durable session it is `durable`, and `outbox` stays empty.
     holds:       runs that are not delivered before they have a place in the queue: (position, [(exit point, token)]).
@@ -262,6 +270,7 @@ class Session:
     outbox: Outbox
     durable: DurableSession | None = None
     permission: Permission = EVERYTHING_ALLOWED
+    guest: GuestLogin | None = None
     guard: Guard | None = None
     publications: ClientPublications = field(default_factory=ClientPublications)
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)

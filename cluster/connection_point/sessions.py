@@ -69,7 +69,8 @@ class Sessions:
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
         """Answer Hello. listed: the subscriptions of a session that is resumed."""
         window, window_bytes = self._publication_intake.credit.begin(session)
-        is_renamed = session.connection is not None and self._shared.connections[session.connection].is_renamed
+        connection = None if session.connection is None else self._shared.connections[session.connection]
+        is_renamed = connection is not None and connection.is_renamed
         self._shared.write(
             session,
             frames.Welcome(
@@ -94,6 +95,7 @@ class Sessions:
                 context=session.context,
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
+                ends_in_ms=None if connection is None else connection.ends_in_ms(self._shared.now_ms),
             ),
         )
         for held in _portions(listed, self._shared.limits.frame_bytes):

@@ -8,6 +8,7 @@ template     the filters of roles, with `{user}` for the user's name
 permission   what one user may publish and receive
 budgets      how often something may happen
 usage        what a user uses at the moment
+named_files  the last good keys of an issuer, and authorities of a directory
 gate         who may log in, with which client id
 editing      changes the file's text, a user at a time
 """

@@ -9,6 +9,7 @@ Everything else is no answer, and without an answer nobody comes in.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ from msgspec import Meta
 from cluster.config import Settings
 from cluster.errors import ConfigError
 from cluster.loopback import is_loopback
+from cluster.users.named_files import DamagedFileError
 
 if TYPE_CHECKING:
     from cluster.users.gate import LoginRequest
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 ANSWER_BYTES: Final = 4096
 REFUSALS: Final = (401, 403, 404)
 SECONDS_MAX: Final = 86_400
+_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----", re.ASCII)
 
 
 class Hook(Settings, frozen=True, omit_defaults=True):
@@ -77,8 +80,13 @@ def check_hook(hook: Hook) -> None:
     for key, text in (("url", hook.url), ("token", hook.token or "")):
         if not text.isascii() or not text.isprintable() or " " in text:
             raise ConfigError(f"{key}: it has a character that cannot stand in a request")
-    if hook.ca is not None and "-----BEGIN CERTIFICATE-----" not in hook.ca:
-        raise ConfigError("ca: the file has no certificate in PEM")
+    if hook.ca is not None and not certificates_in(hook.ca):
+        raise DamagedFileError("ca: the file has no certificate in PEM")
+
+
+def certificates_in(text: str) -> str:
+    """Return the PEM certificates of a file without the comments around them, which `ssl` takes only in ASCII."""
+    return "".join(f"{block}\n" for block in _CERTIFICATE.findall(text))
 
 
 def question_of(hook: Hook, request: LoginRequest) -> bytes:

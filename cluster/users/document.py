@@ -18,7 +18,7 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -29,11 +29,13 @@ from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.tree import attribute_name, literal
 from cluster.users import template
 from cluster.users.directory import Hook, check_hook
+from cluster.users.named_files import DamagedFileError, NamedFiles
 from cluster.users.secrets import parse_secret
 from cluster.users.tokens import TokenJudge, Tokens
 from cluster.yaml_lines import Lines
 
-NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
+NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
 RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
 """Names that no user can have: the cluster publishes about itself under them."""
 FILE_BYTES: Final = 16 << 20
@@ -41,6 +43,7 @@ MISTAKES_TOLD: Final = 20
 
 Positive = Annotated[int, Meta(ge=1)]
 Value = bool | int | float | str | None
+Section = TypeVar("Section", Tokens, Hook)
 
 
 class Limits(Settings, frozen=True, omit_defaults=True):
@@ -100,7 +103,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
 
 
 class User(Settings, frozen=True, omit_defaults=True):
-    """Somebody, or something, that logs in. Names have 1 to 64 letters, digits, dots, hyphens, `_` and `@`.
+    """A person or device that logs in. Names have 1 to 64 letters, digits, dots, hyphens, `_`, `@`, colons and bars.
 
     role: The name of the role.
     secrets: Hashes; any of the secrets logs the user in. `kittiwake user` writes them.
@@ -140,7 +143,7 @@ def decode(data: bytes) -> UsersDocument:
     return _decoder.decode(data)
 
 
-def read_users(path: str | Path) -> UsersDocument:
+def read_users(path: str | Path, named: NamedFiles | None = None) -> UsersDocument:
     """Read the file with the users, which others must not be able to read. Raises ConfigError."""
     path = Path(path)
     try:
@@ -150,13 +153,13 @@ def read_users(path: str | Path) -> UsersDocument:
         raise ConfigError(f"{path}: {error.strerror}") from error
     if mode & (stat.S_IRWXG | stat.S_IRWXO):
         raise ConfigError(f"{path}: others can read or change it, its mode should be 0600")
-    return users_from(text, str(path), path.parent)
+    return users_from(text, str(path), path.parent, named)
 
 
-def users_from(text: bytes, source: str, folder: Path) -> UsersDocument:
+def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None = None) -> UsersDocument:
     """Return what the text of such a file says. Raises ConfigError, which names each mistake.
 
-    source: the name of the file, for errors. folder: where the files that it names are.
+    source: the name of the file, for errors. folder: where the files that it names are. named: see NamedFiles.
     """
     lines = Lines(text, source, FILE_BYTES)
     if lines.value is None:
@@ -181,34 +184,58 @@ def users_from(text: bytes, source: str, folder: Path) -> UsersDocument:
     if mistakes:
         more = len(mistakes) - MISTAKES_TOLD
         raise ConfigError("\n".join([*mistakes[:MISTAKES_TOLD], *([f"and {more} mistakes more"] if more > 0 else [])]))
-    tokens, hook = file.tokens, file.hook
+    tokens, hook, named = file.tokens, file.hook, named or NamedFiles()
     if tokens is not None:
-        keys = _text_of(tokens.keys, folder, lines, ("tokens", "keys"))
-        tokens = msgspec.structs.replace(tokens, keys=keys)
-        _checked(lambda: TokenJudge(tokens), lines, "tokens")
-    if hook is not None:
-        if hook.ca is not None:
-            hook = msgspec.structs.replace(hook, ca=_text_of(hook.ca, folder, lines, ("hook", "ca")))
-        _checked(lambda: check_hook(hook), lines, "hook")
+        tokens = _with_file(tokens, ("tokens", "keys"), tokens.issuer, TokenJudge, folder, lines, named)
+    if hook is not None and hook.ca is not None:
+        hook = _with_file(hook, ("hook", "ca"), hook.url, check_hook, folder, lines, named)
+    elif hook is not None:
+        _check(hook, check_hook, lines, "hook")
     return UsersDocument(roles, users, tokens, hook)
 
 
-def _text_of(name: str, folder: Path, lines: Lines, path: Places) -> str:
-    """Return the text of a file that this one names. Raises ConfigError."""
+def _with_file(
+    settings: Section,
+    place: tuple[str, str],
+    owner: str,
+    check: Callable[[Section], object],
+    folder: Path,
+    lines: Lines,
+    named: NamedFiles,
+) -> Section:
+    """Return a section with the text of a file in place of its name. Raises ConfigError.
+
+    place: the section and the key that names the file. owner: the key for `NamedFiles.last_good`.
+    """
+    section, key = place
+    name, owner = getattr(settings, key), f"{section} {owner}"
+    path = folder / Path(name).expanduser()
+    named.paths.append(str(path))
+    text = unreadable = ""
     try:
-        return (folder / Path(name).expanduser()).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not text"
-        raise ConfigError(_told(lines, path, f"{name}: {reason}")) from error
+        text = path.read_text(encoding="utf-8-sig", errors="replace")
+    except OSError as error:
+        unreadable = _told(lines, place, f"{name}: {error.strerror}")
+    try:
+        _check(msgspec.structs.replace(settings, **{key: text}), check, lines, section)
+    except DamagedFileError as error:
+        text = named.last_good.get(owner, "")
+        if not text and named.is_strict:
+            raise ConfigError(unreadable or str(error)) from error
+        outcome = "its last good content stays in use" if text else f"nobody logs in by `{section}` until it is fixed"
+        named.damage.append(f"{unreadable or error}; {outcome}")
+    else:
+        named.last_good[owner] = text
+    return msgspec.structs.replace(settings, **{key: text})
 
 
-def _checked(check: Callable[[], object], lines: Lines, section: str) -> None:
+def _check(settings: Section, check: Callable[[Section], object], lines: Lines, section: str) -> None:
     """Put the place before what is wrong with a section, which says its own key. Raises ConfigError."""
     try:
-        check()
+        check(settings)
     except ConfigError as error:
         key = str(error).partition(":")[0]
-        raise ConfigError(f"{lines.source}:{lines.line((section, key))}: {section}.{error}") from error
+        raise type(error)(f"{lines.source}:{lines.line((section, key))}: {section}.{error}") from error
 
 
 def _role(value: Any, lines: Lines, path: Places) -> Role:
@@ -256,11 +283,14 @@ def _user(value: Any, lines: Lines, path: Places) -> User:
 
 def _check_name(lines: Lines, path: Places) -> None:
     if NAME.fullmatch(str(path[-1])) is None:
-        raise ConfigError(_told(lines, path, "a name has 1 to 64 letters, digits, dots, hyphens, _ and @"))
+        raise ConfigError(_told(lines, path, NAME_RULE))
 
 
 def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, User]) -> Iterator[tuple[Places, str]]:
     """Yield what does not fit together: where, and why."""
+    for word, role in file.tokens.roles.items() if file.tokens else ():
+        if role not in (file.roles or {}):
+            yield ("tokens", "roles", word), f"no role {role!r}"
     certificates: dict[str, str] = {}
     for name, user in users.items():
         if user.role not in (file.roles or {}):

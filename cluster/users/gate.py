@@ -10,6 +10,9 @@
 
 So no token and no directory can let somebody in under the name of a user who has a secret.
 
+The role of a guest belongs to its login, not to its name: two tokens of one subject may name different roles. The
+caller keeps `LoggedIn.guest` with the connection and passes it to `permission`.
+
 A password that somebody has chosen takes a third of a second to check, but only the first time: the gate remembers an
 HMAC of name and password, under a key that nobody else has, for as long as the file has that password's hash.
 
@@ -41,7 +44,8 @@ NOBODY: Final = "this cluster has users: a client says its user and password"
 CLIENT_ID_BYTES: Final = 128
 REMEMBERED_MAX: Final = 10_000
 """Logins by password that are remembered, and answers of the directory; of more, the oldest are forgotten."""
-GUESTS_MAX: Final = 100_000
+PERMISSIONS_MAX: Final = 100_000
+"""Cached permissions; beyond that, the oldest are dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +70,13 @@ class LoggedIn(NamedTuple):
 
     client_id: the one that counts.
     ends_ms:   when the login ends, milliseconds since 1970; None for never.
+    guest:     what a token or the directory has granted; None for a secret or a certificate.
     """
 
     permission: Permission
     client_id: str
     ends_ms: int | None = None
+    guest: GuestLogin | None = None
 
 
 class LoginRefused(NamedTuple):
@@ -107,13 +113,6 @@ class DirectoryCheck:
 Check = PasswordCheck | DirectoryCheck
 
 
-class Guest(NamedTuple):
-    """A user that does not stand in the file. source: `tokens` or `hook`, the section by which it came in last."""
-
-    role: str
-    source: str
-
-
 class Gate:
     """Who may come in, by the last Users message.
 
@@ -127,9 +126,11 @@ class Gate:
         self._key = key
         self._document = UsersDocument()
         self._tokens: TokenJudge | None = None
-        self._permissions: dict[str, Permission] = {}  # those that were asked for
+        self._tokens_failure = ""
+        self._permissions: dict[tuple[str, str], Permission] = {}  # by user and role
         self._certificates: dict[str, str] = {}
-        self._guests: dict[str, Guest] = {}
+        self._terms: dict[str, bytes] = {}
+        self._known_wrong: dict[bytes, None] = {}  # names and passwords that have failed under the present users
         self._remembered: dict[bytes, StoredSecret] = {}
         self._answers: dict[bytes, tuple[str, int]] = {}  # of the directory: the role, and until when it holds
         self._failures = FailedLogins()
@@ -137,76 +138,60 @@ class Gate:
     # Who there is -------------------------------------------------------------------------------------------------
 
     def install(self, users: Users) -> set[str]:
-        """Let these users hold; return the names whose permission has changed, those of ended users included.
+        """Let these users hold; return the file's users whose permission has changed, those that have ended included.
 
-        "" is among them if there were no users before, or are none from here on.
+        "" is among them if there were no users before, or are none from here on. The gate does not know which guests
+        are connected: the caller asks `permission` again for each.
         """
         former, was_open, before = self._document, self.is_open, self._roles()
         self.version = users.version
         self.is_open = not users.document
         self._document = document = decode(users.document) if users.document else UsersDocument()
         self._certificates = {user.certificate: name for name, user in document.users.items() if user.certificate}
-        self._tokens = _token_judge(document)
-        for source in ("tokens", "hook"):
-            if _terms(former, source) != _terms(document, source):
-                self._guests = {name: guest for name, guest in self._guests.items() if guest.source != source}
-                self._answers.clear()
-        after = self._roles()
+        self._tokens, self._tokens_failure = _token_judge(document)
+        self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook")}
+        self._known_wrong.clear()
+        if former.hook != document.hook:
+            self._answers.clear()
+        roles = former.roles.keys() | document.roles.keys()
+        edited = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
+        self._permissions = {key: one for key, one in self._permissions.items() if one.role not in edited}
         if was_open != self.is_open:
-            changed = {"", *former.users, *document.users, *before}
-        else:
-            roles = former.roles.keys() | document.roles.keys()
-            other = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
-            names = before.keys() | after.keys()
-            changed = {name for name in names if before.get(name) != after.get(name) or after.get(name) in other}
-        for name in changed:
-            self._permissions.pop(name, None)
-        return changed
+            return {"", *former.users, *document.users}
+        after = self._roles()
+        return {name for name in before | after if before.get(name) != after.get(name) or after.get(name) in edited}
 
     def _roles(self) -> dict[str, str]:
-        """Return the role of each user that may be here."""
-        roles = {name: guest.role for name, guest in self._guests.items() if guest.role in self._document.roles}
-        for name, user in self._document.users.items():
-            if user.disabled:
-                roles.pop(name, None)
-            else:
-                roles[name] = user.role
-        return roles
+        """Return the role of each user of the file that is not disabled."""
+        return {name: user.role for name, user in self._document.users.items() if not user.disabled}
 
-    def permission(self, user: str) -> Permission | None:
-        """Return what the user may do; None for one that is removed or disabled, and for a guest who has not logged in
-        since this process began."""
+    def permission(self, user: str, guest: GuestLogin | None = None) -> Permission | None:
+        """Return what a login may do now; None if it is no longer valid.
+
+        guest: as in `LoggedIn`, possibly from another process.
+        """
         if self.is_open:
             return EVERYTHING_ALLOWED
-        found = self._permissions.get(user)
+        role = self._role(user, guest)
+        if role not in self._document.roles:
+            return None
+        found = self._permissions.get((user, role))
         if found is None:
-            entry, guest = self._document.users.get(user), self._guests.get(user)
-            role = None if guest is None else guest.role
-            if entry is not None:
-                role = None if entry.disabled else entry.role
-            if role is None or role not in self._document.roles:
-                return None
-            found = self._permissions[user] = Permission(user, role, self._document.roles[role])
+            found = Permission(user, role, self._document.roles[role])
+            _remember(self._permissions, (user, role), found, PERMISSIONS_MAX)
         return found
 
-    def guest_login(self, user: str) -> GuestLogin | None:
-        """Return what `stored_permission` needs to know of a guest in another process; None for any other user."""
-        guest = self._guests.get(user)
-        if guest is None or user in self._document.users:
-            return None
-        return GuestLogin(guest.role, guest.source, _terms_digest(self._document, guest.source))
-
-    def stored_permission(self, user: str, login: GuestLogin | None) -> Permission | None:
-        """Return a user's permission, also if the user logged in by token or directory in another process.
-
-        Such a user gets the role of `login`; None if that role is gone, or the `tokens` or `hook` settings changed.
-        """
-        document = self._document
-        if login is None or self.is_open or user in document.users or user in self._guests:
-            return self.permission(user)
-        if login.role not in document.roles or login.terms != _terms_digest(document, login.source):
-            return None
-        return Permission(user, login.role, document.roles[login.role])
+    def _role(self, user: str, guest: GuestLogin | None) -> str:
+        """Return the name of a login's role, or "" if the login would be refused today."""
+        entry = self._document.users.get(user)
+        if guest is not None:
+            if guest.terms != self._terms.get(guest.source):
+                return ""
+            if entry is None:
+                return guest.role
+            if guest.source == "hook" or entry.secrets or entry.certificate:
+                return ""  # the name now belongs to somebody else
+        return "" if entry is None or entry.disabled else entry.role
 
     def is_known(self, user: str) -> bool:
         """Tell whether there is such a user, disabled or not. Where there are guests, any name may be one."""
@@ -235,12 +220,15 @@ class Gate:
             return self._by_directory(request, now_ms)
         if user.disabled:
             return self._failed(request, "the user is disabled", now_ms)
+        if self._mark(request) in self._known_wrong:
+            # A repetition is no guess. Counting it would let one stale device lock out the others behind its address.
+            return _wrong("the same wrong secret as before")
         secrets = _secrets(user, now_ms)
         if any(not secret.is_slow and secret.matches(request.password) for secret in secrets):
             return self._admitted(request.user, request)
         slow = tuple(secret for secret in secrets if secret.is_slow)
         if not slow:
-            return self._failed(request, "the secret is wrong, or its time is over", now_ms)
+            return self._guessed(request, "the secret is wrong, or its time is over", now_ms)
         if self._remembered.get(self._mark(request)) in slow:
             return self._admitted(request.user, request)
         return PasswordCheck(request, slow)
@@ -252,13 +240,22 @@ class Gate:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
         if isinstance(check, DirectoryCheck):
             return self._answered(check, found or DirectoryAnswer(failure="it was not asked"), now_ms)
-        if found is None:
-            return self._failed(request, "the password is wrong", now_ms)
         user = self._document.users.get(request.user)
+        if found is None:
+            is_current = user is not None and all(one in check.secrets for one in _secrets(user, now_ms))
+            return (self._guessed if is_current else self._failed)(request, "the password is wrong", now_ms)
         if user is None or user.disabled or found not in _secrets(user, now_ms):
             return self._failed(request, "the user has changed meanwhile", now_ms)
         _remember(self._remembered, self._mark(request), found)
         return self._admitted(request.user, request)
+
+    def renew(self, user: str, token: str, now_ms: int) -> LoggedIn | LoginRefused:
+        """Validate a new token for a connection of `user`. now_ms: milliseconds since 1970."""
+        found = self._by_token(LoginRequest("", token, "/"), now_ms)
+        if isinstance(found, LoggedIn) and found.permission.user != user:
+            reason = f"the new token is that of {found.permission.user!r}, not of {user!r}"
+            return LoginRefused("login", reason, reason)
+        return found
 
     def _by_certificate(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
         if not request.certificate_name and not request.user:
@@ -272,28 +269,26 @@ class Gate:
 
     def _by_token(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
         """Judge a login by a token. Failures are not counted: nobody guesses a signature, and clients that say no name
-        would lock each other out."""
+        would lock each other out. The user name beside the token is ignored, as MQTT 3.1.1 requires one."""
         if self._tokens is None:
-            return _wrong("tokens cannot be judged on this machine, which lacks PyJWT: pip install 'kittiwake[tokens]'")
+            return _wrong(self._tokens_failure)
         try:
             holder = self._tokens.judge(request.password, now_ms)
         except TokenError as error:
             if error.is_over:
                 return LoginRefused("expired", str(error), str(error))
             return _wrong(str(error))
-        if request.user not in ("", holder.user):
-            return _wrong(f"the token is that of {holder.user[:64]!r}")
         user = self._document.users.get(holder.user)
         if user is None:
-            roles = [role for role in holder.roles if role in self._document.roles]
+            roles = list(dict.fromkeys(role for role in holder.roles if role in self._document.roles))
             if len(roles) != 1:
-                return _wrong(f"the token names {len(roles)} roles of the file, and not one")
-            return self._guest(holder.user, Guest(roles[0], "tokens"), request, holder.ends_ms)
+                return _wrong(f"the token names {len(roles)} roles of the file, and not one; see `tokens.roles`")
+            return self._guest(holder.user, self._guest_login(roles[0], "tokens"), request, holder.ends_ms)
         if user.disabled:
             return _wrong("the user of the token is disabled")
         if user.secrets or user.certificate:
             return _wrong("the user of the token has a secret or a certificate of its own")
-        return self._admitted(holder.user, request, holder.ends_ms)
+        return self._admitted(holder.user, request, holder.ends_ms, self._guest_login("", "tokens"))
 
     def _by_directory(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused | Check:
         hook = self._document.hook
@@ -301,7 +296,7 @@ class Gate:
             return self._failed(request, "no such user", now_ms)
         role, until_ms = self._answers.get(self._mark(request), ("", 0))
         if now_ms < until_ms:
-            return self._guest(request.user, Guest(role, "hook"), request)
+            return self._guest(request.user, self._guest_login(role, "hook"), request)
         return DirectoryCheck(request, hook)
 
     def _answered(self, check: DirectoryCheck, answer: DirectoryAnswer, now_ms: int) -> LoggedIn | LoginRefused:
@@ -316,22 +311,24 @@ class Gate:
             return self._failed(request, "the users have changed meanwhile", now_ms)
         if answer.seconds and answer.role in self._document.roles:
             _remember(self._answers, self._mark(request), (answer.role, now_ms + 1000 * answer.seconds))
-        return self._guest(request.user, Guest(answer.role, "hook"), request)
+        return self._guest(request.user, self._guest_login(answer.role, "hook"), request)
 
     def _guest(
-        self, user: str, guest: Guest, request: LoginRequest, ends_ms: int | None = None
+        self, user: str, guest: GuestLogin, request: LoginRequest, ends_ms: int | None = None
     ) -> LoggedIn | LoginRefused:
         """Let somebody in who does not stand in the file, if there is such a role."""
         if not _is_name(user):
             return _wrong(f"{user[:64]!r} cannot be the name of a user")
         if guest.role not in self._document.roles:
             return _wrong(f"the file has no role {guest.role[:64]!r}")
-        if self._guests.get(user) != guest:
-            self._permissions.pop(user, None)
-            _remember(self._guests, user, guest, GUESTS_MAX)
-        return self._admitted(user, request, ends_ms)
+        return self._admitted(user, request, ends_ms, guest)
 
-    def _admitted(self, user: str, request: LoginRequest, ends_ms: int | None = None) -> LoggedIn | LoginRefused:
+    def _guest_login(self, role: str, source: str) -> GuestLogin:
+        return GuestLogin(role, source, self._terms[source])
+
+    def _admitted(
+        self, user: str, request: LoginRequest, ends_ms: int | None = None, guest: GuestLogin | None = None
+    ) -> LoggedIn | LoginRefused:
         """Let a user in whose login is right, if the client id is one of its own."""
         client_id = user + request.client_id if request.client_id.startswith("/") else request.client_id
         if owner_of(client_id) != user:
@@ -340,13 +337,17 @@ class Gate:
         if len(client_id.encode()) > CLIENT_ID_BYTES:
             reason = f"a client id has {CLIENT_ID_BYTES} bytes at most, with the user's name"
             return LoginRefused("client_id", reason, f"a client id of {len(client_id.encode())} bytes")
-        permission = self.permission(user)
+        permission = self.permission(user, guest)
         assert permission is not None, "a user that is there and not disabled"
-        return LoggedIn(permission, client_id, ends_ms)
+        return LoggedIn(permission, client_id, ends_ms, guest)
 
     def _failed(self, request: LoginRequest, logged_reason: str, now_ms: int) -> LoginRefused:
         self._failures.failed(request.user, request.address, now_ms)
         return _wrong(logged_reason)
+
+    def _guessed(self, request: LoginRequest, logged_reason: str, now_ms: int) -> LoginRefused:
+        _remember(self._known_wrong, self._mark(request), None)
+        return self._failed(request, logged_reason, now_ms)
 
     def _mark(self, request: LoginRequest) -> bytes:
         return hmac.digest(self._key, f"{request.user}/{request.password}".encode(), "sha256")
@@ -365,23 +366,22 @@ def _is_name(name: str) -> bool:
     return NAME.fullmatch(name) is not None and name not in RESERVED_NAMES
 
 
-def _token_judge(document: UsersDocument) -> TokenJudge | None:
-    """Return who judges tokens; None without tokens, and on a machine that lacks PyJWT."""
+def _token_judge(document: UsersDocument) -> tuple[TokenJudge | None, str]:
+    """Return the validator of tokens, or None and the reason why there is none."""
+    if document.tokens is None:
+        return None, "this cluster takes no tokens"
     try:
-        return None if document.tokens is None else TokenJudge(document.tokens)
-    except ConfigError:
-        return None
-
-
-def _terms(document: UsersDocument, source: str) -> object:
-    """Return on which terms guests come in; other keys of the same issuer do not change them."""
-    if source == "hook":
-        return document.hook
-    return None if document.tokens is None else msgspec.structs.replace(document.tokens, keys="")
+        return TokenJudge(document.tokens), ""
+    except ConfigError as error:
+        return None, f"no token can be validated: tokens.{error}"
 
 
 def _terms_digest(document: UsersDocument, source: str) -> bytes:
-    return sha256(msgspec.msgpack.encode(_terms(document, source))).digest()
+    """Return a digest of the settings under which guests log in. Other keys, or `tokens.roles`, end no login."""
+    terms: object = document.hook
+    if source == "tokens":
+        terms = document.tokens and msgspec.structs.replace(document.tokens, keys="", roles={})
+    return sha256(msgspec.msgpack.encode(terms)).digest()
 
 
 def _remember(memory: dict[Any, Any], key: object, value: object, most: int = REMEMBERED_MAX) -> None:

@@ -10,8 +10,11 @@ import json
 import math
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from cluster.config import Settings
 from cluster.errors import ConfigError
+from cluster.users.named_files import DamagedFileError
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 """Those with a public key. Whoever could check a token by a shared one could also make it."""
@@ -30,6 +33,8 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
     algorithms: With which a token may be signed.
     user: The claim with the user's name.
     role: The claim with the name of the role, or a list with one; `realm_access.roles` is a claim within a claim.
+    roles: Maps values of that claim, such as groups, to roles; the first entry that a token has counts. Without a
+        match, the claim must name exactly one role.
     """
 
     issuer: str
@@ -38,10 +43,15 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
     algorithms: tuple[str, ...] = ("RS256", "ES256")
     user: str = "sub"
     role: str = "role"
+    roles: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class TokenHolder(NamedTuple):
-    """What a valid token says. roles: the words in the claim for the role. ends_ms: milliseconds since 1970."""
+    """What a valid token says.
+
+    roles:   the role that `Tokens.roles` maps it to, else the values of the claim for the role.
+    ends_ms: milliseconds since 1970.
+    """
 
     user: str
     roles: tuple[str, ...]
@@ -72,7 +82,7 @@ class TokenJudge:
         self._settings = settings
         self._keys = self._usable(settings.keys)
         if not self._keys:
-            raise ConfigError(f"keys: none of them is a public key for {' or '.join(settings.algorithms)}")
+            raise DamagedFileError(f"keys: none of them is a public key for {' or '.join(settings.algorithms)}")
 
     def _usable(self, text: str) -> list[Any]:
         """Return the keys for signatures, each with one algorithm."""
@@ -81,7 +91,7 @@ class TokenJudge:
         except (ValueError, KeyError, TypeError, RecursionError):
             entries = None
         if not isinstance(entries, list):
-            raise ConfigError('keys: the file is no JWKS, which is {"keys": [...]}')
+            raise DamagedFileError('keys: the file is no JWKS, which is {"keys": [...]}')
         found = []
         for entry in entries:
             if not isinstance(entry, dict) or entry.get("use", "sig") != "sig":
@@ -90,7 +100,7 @@ class TokenJudge:
                 if entry.get("kty") == KINDS[algorithm[:2]] and entry.get("alg", algorithm) == algorithm:
                     try:
                         found.append(self._jwt.PyJWK(entry, algorithm))
-                    except self._jwt.PyJWTError:
+                    except Exception:  # PyJWT lets the errors of base64 and of cryptography through
                         continue  # it is damaged, or its curve is not that of the algorithm
         return found
 
@@ -110,7 +120,9 @@ class TokenJudge:
         user = claims.get(self._settings.user)
         if not isinstance(user, str):
             raise TokenError(f"the token says no name: its {self._settings.user} is not text")
-        return TokenHolder(user, _words(claims, self._settings.role), int(ends_s * 1000))
+        words = _words(claims, self._settings.role)
+        mapped = tuple(role for word, role in self._settings.roles.items() if word in words)
+        return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000))
 
     def _claims(self, token: str) -> dict[str, Any]:
         """Return what a token says that one of the keys has signed. Raises PyJWTError."""

@@ -29,6 +29,8 @@ Conversation:
                                      <-   Done(request) | Refused(request, ...)
     Define                           ->                             defines, removes or lists conditions
                                      <-   Defined(request, ...) | Refused(request, ...)
+    RenewToken                       ->                             a new token, before the login ends
+                                     <-   TokenRenewed(...)
     Goodbye                          ->                             a clean end
 
 What belongs to single publications travels in columns: little-endian arrays inside `bytes`, so that neither side makes
@@ -312,6 +314,23 @@ class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
     whole: bool = False
 
 
+class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
+    """Extend the login by a new token of the same user, whose role applies from here on. Answered by TokenRenewed.
+
+    Only if Welcome has `ends_in_ms`.
+    """
+
+    token: str
+
+    def __repr__(self) -> str:
+        """Leave the token out, as this may appear in a log."""
+        return "RenewToken()"
+
+    def __rich_repr__(self) -> list[tuple[str, Any]]:
+        """As `__repr__`."""
+        return []
+
+
 # From the connection point --------------------------------------------------------------------------------
 
 
@@ -334,6 +353,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     context:      the values that the session has; None if the connection point does not know SetContext.
     successor:    for a client that is `moving`, the name of this session in Moved.
     defines:      whether the connection point knows Define.
+    ends_in_ms:   the time until the login's token expires, unless RenewToken extends it; None if it never ends.
     """
 
     version: int
@@ -357,6 +377,14 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     context: dict[str, bool | int | float | str] | None = None
     successor: int | None = None
     defines: bool = False
+    ends_in_ms: int | None = None
+
+
+class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
+    """The answer to RenewToken. ends_in_ms: as in Welcome. refusal: why the token was refused, or ""."""
+
+    ends_in_ms: int | None
+    refusal: str = ""
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
@@ -487,7 +515,7 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
           the durable session is kept by the connection point at `address` (host:port). `unavailable`: that one is not
           running, or not known yet. `durable`: the session cannot be durable as Hello asks for it.
     A client reconnects after shutdown, timeout, slow, moved, too_many, redirect and unavailable only; after expired if
-    it has another token.
+    it has another token; and for a while after `login` in answer to Hello, if it has been logged in before.
     """
 
     code: str
@@ -635,6 +663,7 @@ ClientFrame = (
     | Define
     | TellAgain
     | SetContext
+    | RenewToken
 )
 ServerFrame = (
     Welcome
@@ -651,6 +680,7 @@ ServerFrame = (
     | KeptIdentifiers
     | Judged
     | Defined
+    | TokenRenewed
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

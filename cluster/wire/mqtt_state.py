@@ -44,8 +44,9 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
 
 
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How a user that is not in the file has logged in.
+    """What a token or the directory has granted to one login.
 
+    role: "" if the file names the user's role.
     source: `tokens` or `hook`. terms: a digest of what that section of the file said then.
     """
 
@@ -57,7 +58,7 @@ class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class MqttState(msgspec.Struct, array_like=True):
     """sent, received: by packet identifier. will_delay_s: from the end of the connection to the will.
 
-    guest: the login of whoever has left the will; None for a user of the file, and without users.
+    guest: the login of whoever has left the will; None for a secret or a certificate, and without users.
     """
 
     sent: dict[int, SentMessage] = {}

@@ -13,7 +13,7 @@ from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
 SHARED_PREFIX: Final = "shared:"
-"""The names of shared rules begin with it; no other name has a colon."""
+"""The names of shared rules begin with it, and no others."""
 HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE

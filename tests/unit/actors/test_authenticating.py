@@ -150,12 +150,22 @@ def test_a_directory_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.Mon
     check()
 
 
+@conversation
+async def test_a_login_is_answered_whatever_asking_raises(monkeypatch):
+    monkeypatch.setattr(authenticating, "question_of", lambda *_: len(0))
+    answers = Answers()
+    authenticator = Authenticator(answers.put)
+    authenticator.check(7, DirectoryCheck(REQUEST, Hook(url="http://127.0.0.1/")))
+    assert await answers.take(1) == [Authenticated(7, DirectoryAnswer(failure="TypeError"))]
+    authenticator.close()
+
+
 def test_a_secret_goes_only_to_who_has_the_right_certificate(tmp_path: Path) -> None:
     made = new_certificates(["localhost"])
     (tmp_path / "server.pem").write_bytes(made.server + made.key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "server.pem")
-    ca = made.authority.decode()
+    ca = f"# Autoridad de Certificación\n{made.authority.decode()}"
 
     @conversation
     async def check() -> None:
@@ -165,6 +175,7 @@ def test_a_secret_goes_only_to_who_has_the_right_certificate(tmp_path: Path) -> 
             assert await ask_directory(Hook(url=url, ca=ca), REQUEST) == DirectoryAnswer("district", 60)
             assert len(asked) == 1
             assert "certificate" in (await ask_directory(Hook(url=url), REQUEST)).failure
+            assert (await ask_directory(Hook(url=url, ca=""), REQUEST)).failure == "hook.ca has no certificate"
         async with directory(GOOD, asked, context, "127.0.0.2") as port:
             other_name = Hook(url=f"https://127.0.0.2:{port}/", ca=ca)
             assert "certificate" in (await ask_directory(other_name, REQUEST)).failure

@@ -18,6 +18,7 @@ from cluster.errors import ConfigError, KittiwakeError
 from cluster.users.document import decode
 from tests.unit.conversation import conversation
 from tests.unit.user_cluster import UserCluster
+from tests.unit.users.test_tokens import keys, public
 
 ROLES = "roles: {operator: {publish: all, receive: all}}\n"
 
@@ -168,3 +169,60 @@ def test_a_file_is_written_whole_for_its_owner_alone(path: Path) -> None:
     write_users(link, "new")
     assert (path.read_text(), path.stat().st_mode & 0o777, link.is_symlink()) == ("new", 0o600, True)
     assert sorted(os.listdir(path.parent)) == ["link.yaml", "users.yaml"]
+
+
+def with_tokens(path, issuer="i"):
+    """Write a file that names keys; return the file with the keys."""
+    write_users(path, text_with("anna") + f"tokens: {{issuer: {issuer}, audience: a, keys: jwks.json}}\n")
+    return path.with_name("jwks.json")
+
+
+def keys_in(cluster):
+    users = cluster.control.machine._shared.memory.users
+    return decode(users.document).tokens.keys
+
+
+@conversation
+async def test_new_keys_are_handed_over_at_once_and_damaged_ones_never(path):
+    first, second = (keys(public("ES", "ES256", kid=kid)) for kid in ("one", "another"))
+    jwks = with_tokens(path)
+    jwks.write_text(first)
+    cluster, said = started(), []
+    file = UsersFile(settings(path), said.append)
+    await file.begin(cluster.admin, 30)
+    keeping = asyncio.create_task(file.keep(cluster.admin))
+    jwks.write_text(second)
+    await until(lambda: keys_in(cluster) == second)
+    jwks.write_text("")
+    await until(lambda: "last good content stays in use" in cluster.failed)
+    assert said[-1] == cluster.failed
+    assert keys_in(cluster) == second
+    keeping.cancel()
+
+    restarted, file = started(), UsersFile(settings(path), print)
+    await file.begin(restarted.admin, 30)
+    assert keys_in(restarted) == second
+    keeping = asyncio.create_task(file.keep(restarted.admin))
+    with_tokens(path, "other")
+    await until(lambda: "nobody logs in by `tokens`" in restarted.failed)
+    assert keys_in(restarted) == "", "one issuer's keys are not another's"
+    with pytest.raises(ConfigError, match="no JWKS"):
+        UsersFile(settings(path), print).check()
+    jwks.write_text(first)
+    await until(lambda: not restarted.failed and keys_in(restarted) == first)
+    keeping.cancel()
+
+
+@conversation
+async def test_no_error_in_reading_ends_the_watch(path, monkeypatch):
+    write_users(path, text_with("anna"))
+    cluster, file = started(), UsersFile(settings(path), print)
+    await file.begin(cluster.admin, 30)
+    keeping = asyncio.create_task(file.keep(cluster.admin))
+    with monkeypatch.context() as patch:
+        patch.setattr(users_file, "read_users", lambda *_: int("damaged"))
+        write_users(path, text_with("eva"))
+        await until(lambda: "ValueError" in cluster.failed)
+    write_users(path, text_with("tom"))
+    await until(lambda: cluster.users == {"tom"})
+    keeping.cancel()

@@ -27,12 +27,13 @@ def test_a_lost_connection_is_told_once_and_its_return(caplog: pytest.LogCapture
             broker.refuse_attempts = 5
             broker.link.cut()
             await until(lambda: client.reconnections == 1)
-            assert len(caplog.messages) == 2
+            assert len(caplog.messages) == 3
             broker.link.send(frames.Bye("slow", "nothing consumed"))
             await until(lambda: client.reconnections == 2)
 
     run(main)
-    lost, back, slow, again = caplog.messages
+    lost, failed, back, slow, again = caplog.messages
+    assert failed == "lab: cannot connect: nobody listens; still trying"
     assert lost == "lab: connection lost: cut; trying to connect again"
     assert re.fullmatch(r"lab: connected again after \d+\.\d s; what others published in between is missed", back)
     assert slow == "lab: connection lost: slow: nothing consumed; trying to connect again"
@@ -47,7 +48,7 @@ def test_who_only_publishes_misses_nothing_and_a_goodbye_is_no_loss(caplog: pyte
             await until(lambda: client.reconnections == 1)
 
     run(main)
-    assert len(caplog.messages) == 2
+    assert len(caplog.messages) == 3
     assert re.fullmatch(r"roof: connected again after \d+\.\d s", caplog.messages[1])
 
 

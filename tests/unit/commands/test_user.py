@@ -13,10 +13,11 @@ from click.testing import Result
 
 from actors.commands import user_change
 from actors.users_file import locked, write_users
-from cluster.users.document import User, read_users
+from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
 from tests.unit.commands.test_cli import kittiwake
 from tests.unit.user_cluster import UserCluster
+from tests.unit.users.test_tokens import keys, public
 
 
 @pytest.fixture
@@ -213,3 +214,19 @@ def test_what_a_user_may_do_is_explained(path: Path) -> None:
     for words in (("--publish", "{"), ("--publish", "[1]"), ("--publish", '{"a": {"b": [1]}}'), ("--filter", "no2 >")):
         result = user("check", "roof", *words)
         assert (result.exit_code, "Error: " in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("was_good", [True, False])
+def test_an_empty_file_of_keys_does_not_block_disabling_a_user(path, cluster, was_good):
+    good = keys(public("ES", "ES256")) if was_good else ""
+    assert user("add", "anna", "--role", "operator", "--yes").exit_code == 0
+    write_users(path, path.read_text() + "tokens: {issuer: i, audience: a, keys: jwks.json}\n")
+    path.with_name("jwks.json").write_text(good)
+    assert user("enable", "anna").exit_code == 0
+    path.with_name("jwks.json").write_text("")
+    result = user("disable", "anna")
+    assert result.exit_code == 0
+    assert f"warning: {path}:" in result.stderr
+    assert "no JWKS" in cluster.failed
+    in_force = decode(cluster.control.machine._shared.memory.users.document)
+    assert (in_force.users["anna"].disabled, in_force.tokens.keys) == (True, good)

@@ -247,3 +247,13 @@ def test_damage_of_any_kind_ends_in_one_error(seed: int) -> None:
             errors += 1
             assert str(error).startswith("u.yaml:"), error  # noqa: PT017
     assert errors > 100
+
+
+@pytest.mark.parametrize("name", ["a/b", "a b", "x" * 65])
+def test_the_names_of_roles_and_users_are_checked(name):
+    for section, text in (
+        ("roles", f"roles: {{r: {{}}, {name}: {{}}}}\nusers: {{u: {{role: r, certificate: c}}}}"),
+        ("users", f"roles: {{r: {{}}}}\nusers: {{{name}: {{role: r, certificate: c}}}}"),
+    ):
+        with pytest.raises(ConfigError, match=f"{section}.{name}: a name has 1 to 64"):
+            users_from(text.encode(), "u.yaml", Path())

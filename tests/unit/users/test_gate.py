@@ -146,8 +146,8 @@ def test_a_client_id_belongs_to_the_user_whose_name_it_begins_with() -> None:
 
 def test_who_guesses_is_no_longer_listened_to_and_others_are() -> None:
     made = gate()
-    for _ in range(budgets.FAILURES):
-        assert wrong(made.login(request("pza", "guess"), NOW)) == "the secret is wrong, or its time is over"
+    for number in range(budgets.FAILURES):
+        assert wrong(made.login(request("pza", f"guess {number}"), NOW)) == "the secret is wrong, or its time is over"
     assert wrong(made.login(request("pza", "made"), NOW)) == "too many failed logins from its address"
     assert isinstance(made.login(request("pza", "made", address="192.0.2.2"), NOW), LoggedIn)
     assert isinstance(made.login(request("maria", "made too"), NOW), LoggedIn)
@@ -155,10 +155,19 @@ def test_who_guesses_is_no_longer_listened_to_and_others_are() -> None:
     assert isinstance(made.login(request("pza", "made"), later), LoggedIn)
 
 
+def test_a_stale_device_does_not_lock_out_the_others_behind_its_address():
+    made = gate()
+    for _ in range(3 * budgets.FAILURES):
+        assert wrong(made.login(request("pza", "stale"), NOW))
+    assert isinstance(made.login(request("pza", "made"), NOW), LoggedIn)
+    made.install(users(2, pza=User(role="sensor", secrets=(str(stored_secret("stale")),))))
+    assert isinstance(made.login(request("pza", "stale"), NOW), LoggedIn), "what was wrong can become right"
+
+
 def test_a_clock_that_was_set_back_locks_nobody_out_for_long() -> None:
     made = gate()
-    for _ in range(budgets.FAILURES):
-        made.login(request("pza", "guess"), NOW)
+    for number in range(budgets.FAILURES):
+        made.login(request("pza", f"guess {number}"), NOW)
     assert wrong(made.login(request("pza", "made"), NOW - 3_600_000))
     assert isinstance(made.login(request("pza", "made"), NOW - 3_600_000 + budgets.FAILURES_MS), LoggedIn)
 

@@ -9,13 +9,16 @@ from typing import Any
 import msgspec
 import pytest
 
+from cluster.conditions.definition import check_request
 from cluster.errors import ConfigError
 from cluster.messages import Users
 from cluster.users.directory import DirectoryAnswer, Hook, question_of, read_answer
 from cluster.users.document import Role, User, UsersDocument, encode, users_from
+from cluster.users.editing import NEW_FILE, with_user
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest
 from cluster.users.secrets import stored_secret
 from cluster.users.tokens import TokenJudge, Tokens
+from cluster.wire.frames import Define
 from tests.unit.users.test_gate import request, wrong
 from tests.unit.users.test_tokens import ISSUER, NOW_S, keys, public, token
 
@@ -57,7 +60,7 @@ def test_a_token_does_not_take_a_name_of_the_file() -> None:
     made = gate()
     assert wrong(made.login(request("", token(sub="boss")), NOW)).endswith("has a secret or a certificate of its own")
     assert wrong(made.login(request("", token(sub="gone")), NOW)) == "the user of the token is disabled"
-    assert wrong(made.login(request("eva", token()), NOW)) == "the token is that of 'ana'"
+    assert made.login(request("eva", token()), NOW).permission.user == "ana", "the name beside a token is ignored"
     eva = made.login(request("", token(sub="eva", role=None)), NOW)
     assert isinstance(eva, LoggedIn), "a user without a secret logs in by a token alone, and has the role of the file"
     assert eva.permission.role == "operator"
@@ -66,7 +69,7 @@ def test_a_token_does_not_take_a_name_of_the_file() -> None:
 def test_a_token_must_name_one_role_and_a_name() -> None:
     made = gate()
     for role, count in ((None, 0), ("boss", 0), (["district", "operator"], 2)):
-        reason = f"the token names {count} roles of the file, and not one"
+        reason = f"the token names {count} roles of the file, and not one; see `tokens.roles`"
         assert wrong(made.login(request("", token(role=role)), NOW)) == reason
     for name in ("a/b", "#", "kittiwake", ""):
         assert "cannot be the name of a user" in wrong(made.login(request("", token(sub=name)), NOW))
@@ -75,7 +78,7 @@ def test_a_token_must_name_one_role_and_a_name() -> None:
 def test_a_machine_without_pyjwt_refuses_tokens_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "jwt", None)
     made = gate()
-    assert "lacks PyJWT" in wrong(made.login(request("", token()), NOW))
+    assert "tokens need PyJWT" in wrong(made.login(request("", token()), NOW))
     assert isinstance(made.login(request("boss", "made"), NOW), LoggedIn)
     assert DOCUMENT.tokens is not None
     with pytest.raises(ConfigError, match="tokens need PyJWT"):
@@ -133,18 +136,45 @@ def test_without_an_answer_nobody_comes_in() -> None:
 
 def test_guests_end_with_what_has_let_them_in() -> None:
     made = gate()
-    made.checked(asked(made, request("luis", "x")), DirectoryAnswer("district", 60), NOW)
-    made.login(request("", token()), NOW)
-    other_keys = msgspec.structs.replace(DOCUMENT.tokens, keys=keys(public("RS", "RS256")))
-    assert install(made, 2, tokens=other_keys) == set()
-    assert install(made, 3, tokens=msgspec.structs.replace(DOCUMENT.tokens, audience="x")) == {"ana"}
-    assert made.permission("ana") is None
-    assert made.permission("luis") is not None
-    assert install(made, 4, roles={**DOCUMENT.roles, "district": Role()}) == {"luis"}
-    assert install(made, 5, users={**DOCUMENT.users, "luis": User(role="operator", disabled=True)}) == {"luis"}
-    assert made.permission("luis") is None
-    assert install(made, 6, hook=None, tokens=None) == set()
+    luis = made.checked(asked(made, request("luis", "x")), DirectoryAnswer("district", 60), NOW)
+    ana, eva = (made.login(request("", token(sub=name)), NOW) for name in ("ana", "eva"))
+
+    def valid(**changes):
+        install(made, made.version + 1, **changes)
+        return [one.permission.user for one in (luis, ana, eva) if made.permission(one.permission.user, one.guest)]
+
+    other_keys = msgspec.structs.replace(DOCUMENT.tokens, keys=keys(public("RS", "RS256")), roles={"a": "district"})
+    assert valid(tokens=other_keys) == ["luis", "ana", "eva"]
+    assert valid(tokens=msgspec.structs.replace(DOCUMENT.tokens, audience="x")) == ["luis"]
+    assert valid(hook=Hook(url="https://other.example")) == ["ana", "eva"]
+    assert valid(roles={"operator": Role()}) == ["eva"]
+    assert valid(users={name: User(role="operator", disabled=True) for name in ("luis", "ana")}) == []
+    assert valid(users=dict.fromkeys(("luis", "ana", "eva"), DOCUMENT.users["boss"])) == [], "others have the names"
+    assert valid(hook=None, tokens=None) == []
     assert not made.is_known("ana")
+
+
+@pytest.mark.parametrize("name", ["f:6f1c1d0e-8a5b-4c3d-9e2f-0a1b2c3d4e5f:ana", "auth0|abc"])
+def test_subjects_as_directories_issue_them_are_names(name):
+    found = gate().login(request("Ana Ruiz", token(sub=name)), NOW)
+    assert (found.permission.user, found.client_id) == (name, f"{name}/1")
+    check_request(Define(1, "define", f"{name}/warm"))
+    text = with_user(NEW_FILE, name, User(role="operator", disabled=True), "users.yaml")
+    assert users_from(text.encode(), "users.yaml", Path()).users[name].disabled
+
+
+def test_groups_and_several_roles_are_mapped_in_the_order_of_the_file():
+    roles = {"operator": "operator", "/d3": "district"}
+    made = gate(tokens=msgspec.structs.replace(DOCUMENT.tokens, roles=roles))
+    for claim, role in (
+        (["/other", "/d3"], "district"),
+        (["/d3", "district", "operator"], "operator"),
+        (["district", "district"], "district"),
+    ):
+        assert made.login(request("", token(role=claim)), NOW).permission.role == role
+    assert wrong(made.login(request("", token(role="/other/operator")), NOW))
+    with pytest.raises(ConfigError, match=r"u\.yaml:1: tokens\.roles\./d3: no role 'none'"):
+        users_from(b"tokens: {issuer: i, audience: a, keys: k, roles: {/d3: none}}", "u.yaml", Path())
 
 
 def test_the_question_and_the_answers_of_a_directory() -> None:

@@ -16,6 +16,7 @@ from cluster.users.directory import Hook
 from cluster.users.document import Limits, Role, User, users_from
 from cluster.users.tokens import Tokens
 from tests import manual
+from tests.unit.users.test_tokens import keys, public
 
 MANUAL = "cluster/users/README.md"
 MODULE = "tests.unit.users.test_readme_users"
@@ -56,3 +57,13 @@ def test_the_example_is_a_good_file() -> None:
 
 if __name__ == "__main__":
     manual.renew(MANUAL, "keys", table())
+
+
+def test_the_examples_for_issuers_are_read(tmp_path):
+    (tmp_path / "jwks.json").write_text(keys(public("RS", "RS256")))
+    manual = (Path(__file__).parents[3] / "cluster/users/README.md").read_text()
+    examples = manual.split("<!-- issuers:")[1].split("```yaml")[1:]
+    assert len(examples) == 2
+    for example in examples:
+        text = "roles: {operator: {}, district-3: {}}" + example.partition("```")[0]
+        assert list(users_from(text.encode(), "example", tmp_path).tokens.roles.values()) == ["operator", "district-3"]

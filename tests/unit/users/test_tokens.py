@@ -163,3 +163,15 @@ def test_the_keys_travel_with_the_users(tmp_path: Path) -> None:
     document = users_from(b"tokens: {issuer: i, audience: a, keys: jwks.json}", "users.yaml", tmp_path)
     assert document.tokens is not None
     assert document.tokens.keys == text
+
+
+def test_a_damaged_key_is_skipped_whatever_the_library_raises(monkeypatch):
+    def strict(entry, algorithm, read=jwt.PyJWK):
+        if entry.get("kid") == "damaged":
+            raise ValueError("Invalid EC key.")
+        return read(entry, algorithm)
+
+    monkeypatch.setattr(jwt, "PyJWK", strict)
+    good = public("ES", "ES256", kid="one")
+    made = judge(keys(good | {"kid": "damaged"}, good | {"x": 5}, good | {"x": good["y"]}, good))
+    assert made.judge(token(), NOW_S * 1000).user == "ana"
