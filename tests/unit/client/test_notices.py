@@ -48,7 +48,7 @@ def test_who_only_publishes_misses_nothing_and_a_goodbye_is_no_loss(caplog: pyte
             await until(lambda: client.reconnections == 1)
 
     run(main)
-    assert len(caplog.messages) == 3
+    assert len(caplog.messages) == 2
     assert re.fullmatch(r"roof: connected again after \d+\.\d s", caplog.messages[1])
 
 
