@@ -13,6 +13,9 @@ from cluster.wire.results import KEY_PREFIX
 PUBLISH_US = 20
 PERMIT_US = 6
 """For each publication of a user whose role restricts or sets something."""
+BIND_US = 16
+BIND_BYTES_PER_US = 10
+"""In addition, for each MQTT message of such a user, and for its size: the payload is parsed and rewritten."""
 KEEP_US = 10
 """For each publication with valid_for."""
 MOVE_US = 5
@@ -74,6 +77,9 @@ class ClientRequests:
                 connection.allowance -= PUBLISH_US
                 if not session.permission.unrestricted_publish:
                     connection.allowance -= PERMIT_US * len(frame.lengths) // 4
+                    if connection.is_mqtt:
+                        connection.allowance -= BIND_US * len(frame.lengths) // 4
+                        connection.allowance -= len(frame.payload) // BIND_BYTES_PER_US
                 if frame.valid_for_ms:
                     connection.allowance -= KEEP_US * len(frame.lengths) // 4
                 parts.publication_intake.publish(session, frame, now_us)
@@ -109,9 +115,7 @@ class ClientRequests:
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
             case frames.Unpublish(request, _, _, key) if key:
                 connection.allowance -= CHANGE_US
-                permission = session.permission
-                permits = None if permission.unrestricted_publish else permission.may_replace
-                parts.validity.unpublish_key(connection.number, request, key, permits)
+                parts.publication_intake.unpublish_key(session, connection.number, request, key)
             case frames.Unpublish(request, instance, sequence):
                 connection.allowance -= CHANGE_US
                 parts.validity.unpublish(connection.number, request, session.client_id, instance, sequence)

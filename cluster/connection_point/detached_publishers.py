@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from cluster.connection_point.publication_intake import PublicationIntake
+from cluster.connection_point.publication_intake import NO_CONNECTION, PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.sessions import Sessions
 from cluster.connection_point.shared import Shared
-from cluster.connection_point.valid.validity import Validity
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.users.permission import Permission
 from cluster.view.routing import access_point_of
@@ -21,18 +20,14 @@ from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
 
-NO_CONNECTION = 1 << 62
-"""A number that no connection has, for a request whose answer goes to nobody."""
-
 
 class DetachedPublishers:
     """The publications that wait for the end of a recovery, and those that wait for their acknowledgement."""
 
-    def __init__(self, shared: Shared, sessions: Sessions, intake: PublicationIntake, validity: Validity) -> None:
+    def __init__(self, shared: Shared, sessions: Sessions, intake: PublicationIntake) -> None:
         self._shared = shared
         self._sessions = sessions
         self._intake = intake
-        self._validity = validity
         self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
         self.underway: list[tuple[Session, Callable[[], None] | None]] = []
 
@@ -55,20 +50,23 @@ class DetachedPublishers:
             Peer(ACCESS_POINT, access_point_of(self._shared.view, client.key)),
             self._sessions.outbox(1),
             permission=permission,
-            publications=ClientPublications(key, told_window=1),
+            publications=ClientPublications(key, is_mqtt=True, told_window=1),
         )
         self._intake.begin(number, session)
         self._waiting.append((session, publication, done))
         if not self._shared.recovering:
             self._send_waiting()
 
+    def check(self, client: Session, publication: DetachedPublication) -> None:
+        """Raise NotPermittedError if a connected client may not publish this."""
+        self._intake.published(client, publication.payload)
+
     def _send_waiting(self) -> None:
         while self._waiting:
             session, publication, done = self._waiting.popleft()
             valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
             if key and not valid_ms:
-                permits = None if session.permission.unrestricted_publish else session.permission.may_replace
-                self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
+                self._intake.unpublish_key(session, NO_CONNECTION, 0, key)
             lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
             frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
             self._intake.publish(session, frame, self._shared.time_us)

@@ -170,7 +170,7 @@ class MqttClients:
         elapsed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         for client in self._sweep.portion(elapsed_ms):
             number = client.event.connection
-            client.connection.tick(now_ms)
+            client.connection.tick(now_ms, is_read=client.is_read and not client.has_left)
             if client.connection.link.wants_figures:
                 self._tell_figures(client)
             elif client.home is None and client.connection.has_no_deadline(now_ms + REST_MS):

@@ -82,7 +82,7 @@ class MqttSessions:
 
     def _publish_again(self, connection: Connection, session: Session, frame: PublishAgain) -> None:
         try:
-            session.permission.published(frame.publication.payload)
+            self._publishers.check(session, frame.publication)
         except NotPermittedError as error:
             self._shared.write(session, Refused(frame.request, error.code, str(error), None, None))
         else:

@@ -24,6 +24,7 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.forwarder import Forwarder
 from cluster.connection_point.initial_delivery import InitialDelivery
 from cluster.connection_point.login import Login
+from cluster.connection_point.mqtt_clients import payload_reader
 from cluster.connection_point.mqtt_sessions import MqttSessions
 from cluster.connection_point.notification_intake import NotificationIntake
 from cluster.connection_point.notification_writer import NotificationWriter
@@ -57,14 +58,16 @@ class Parts:
         # From clients to access points.
         validity = self.validity = Validity(slot, incarnation, config, shared.relay, journal)
         forwarder = self.forwarder = Forwarder(shared)
-        publication_intake = self.publication_intake = PublicationIntake(shared, journal, validity, forwarder)
+        publication_intake = self.publication_intake = PublicationIntake(
+            shared, journal, validity, forwarder, payload_reader(config)
+        )
         changes = self.changes = Changes(shared, incarnation, forwarder)
 
         # Connections and sessions: how they begin, move to another connection point, and end.
         connections = self.connections = Connections(shared, publication_intake.tell, gone)
         departure = self.client_departure = ClientDeparture(shared, changes, validity)
         sessions = self.sessions = Sessions(shared, incarnation, publication_intake)
-        self.detached_publishers = DetachedPublishers(shared, sessions, publication_intake, validity)
+        self.detached_publishers = DetachedPublishers(shared, sessions, publication_intake)
         mqtt_sessions = self.mqtt_sessions = MqttSessions(shared, journal, self.detached_publishers)
         durable_sessions = self.durable_sessions = DurableSessions(
             shared, resident_sessions, sessions, mqtt_sessions, publication_intake, changes, departure, validity, folds

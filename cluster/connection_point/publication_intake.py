@@ -28,10 +28,13 @@ from cluster.connection_point.shared import Shared
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
+from cluster.mqtt.payloads import PayloadReader
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
 
+NO_CONNECTION = 1 << 62
+"""A number that no connection has, for a request whose answer goes to nobody."""
 TOLD_EVERY = 64
 """A client that asks for credit is told unasked after so many publications, each client at another one: else devices
 that began together would all ask in the same second."""
@@ -50,7 +53,10 @@ class PublicationIntake:
     _durable:   durable sessions, by the number that their present connection publishes under.
     """
 
-    def __init__(self, shared: Shared, journal: Journal, validity: Validity, forwarder: Forwarder) -> None:
+    def __init__(
+        self, shared: Shared, journal: Journal, validity: Validity, forwarder: Forwarder, payloads: PayloadReader
+    ) -> None:
+        self._payloads = payloads
         self._shared = shared
         self._forwarder = forwarder
         self._journal = journal
@@ -124,11 +130,11 @@ class PublicationIntake:
             frame.time_us,
             max(publications.settled, last - shared.flow.publish_window),
         )
-        lengths, payload = frame.lengths, frame.payload
-        if not session.permission.unrestricted_publish:
-            lengths, payload, refused = publications.refused.judge(
-                session.permission, frame.first_sequence, lengths, payload
-            )
+        lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
+        if not permission.unrestricted_publish:
+            published = partial(self.published, session)
+            lengths, payload, refused = publications.refused.judge(published, frame.first_sequence, lengths, payload)
+            keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
             shared.counters["refused_publish"] += refused
         taken = (run, lengths, payload)
         publications.unacknowledged.append(taken)
@@ -140,13 +146,12 @@ class PublicationIntake:
             publications.kept_any = True
             payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
             origin = session.client_id, session.instance, frame.first_sequence
-            permission = session.permission
             not_kept = self._validity.keep(
                 *origin,
                 now_us,
                 payloads,
                 frame.valid_for_ms,
-                frame.keys,
+                keys,
                 None if permission.unrestricted_publish else permission.may_replace,
                 lambda sequence, reason: insort(publications.not_kept, (sequence, f"not kept as valid: {reason}")),
                 permission.limits.valid_publications,
@@ -156,6 +161,20 @@ class PublicationIntake:
             if frame.keys:
                 publications.claimed_in = self._claimed_in = self._validity.replacing.last
         self._forwarder.publish(session.access_point, taken)
+
+    def published(self, session: Session, publication: bytes) -> bytes:
+        """Return a client's publication as subscribers get it. Raises NotPermittedError."""
+        return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
+
+    def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
+        """Withdraw what is valid under a client's replacing key, if its user may; the answer goes to `connection`."""
+        permission = session.permission
+        permits = None if permission.unrestricted_publish else permission.may_replace
+        used = permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
+        if used != key:
+            # The user may have published under the plain key while it had another role.
+            self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
+        self._validity.unpublish_key(connection, request, used, permits)
 
     def take_reading(self, session: Session, sequence: int, data: bytes, is_awaited: bool, now_us: int) -> bool:
         """Do what `take` does with a device's single publication, in half the time; return False if it needs `take`."""

@@ -9,11 +9,11 @@ changed meanwhile. Then the first outcome stands, which the exit point remembers
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.errors import NotPermittedError
-from cluster.users.permission import Permission
 from cluster.wire import columns
 
 REFUSED: Final = b"\xc1"
@@ -30,14 +30,17 @@ class RefusedPublications:
     reasons: dict[int, str] = field(default_factory=dict)
 
     def judge(
-        self, permission: Permission, first_sequence: int, lengths: bytes, payload: bytes
+        self, published: Callable[[bytes], bytes], first_sequence: int, lengths: bytes, payload: bytes
     ) -> tuple[bytes, bytes, int]:
-        """Return the lengths and payload as others get them, and how many publications are refused."""
+        """Return the lengths and payload as others get them, and how many publications are refused.
+
+        published: `Permission.published` of the user.
+        """
         pieces = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
         refused = 0
         for place, piece in enumerate(pieces):
             try:
-                pieces[place] = permission.published(piece)
+                pieces[place] = published(piece)
             except NotPermittedError as error:
                 pieces[place] = REFUSED
                 self.reasons[first_sequence + place] = str(error)

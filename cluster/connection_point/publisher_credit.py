@@ -13,7 +13,8 @@ acknowledged ones. That is the least of
 
 So a client that publishes too fast, or malformed publications, is slowed down and never cut off. The window
 opens again with time: `due` names the clients that are to be told. A client that sends more than any window has allowed
-breaks the protocol, and ends with over_credit.
+breaks the protocol, and ends with over_credit. An MQTT will is exempt. If a place were reserved for it instead, a
+window of 1 would be closed, and nothing would open it again.
 
 The window in bytes bounds what is kept for a client, and the pool what is kept for all of them.
 """
@@ -64,8 +65,8 @@ class PublisherCredit:
         flow, own = self._shared.flow, session.publications
         own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
-        is_mqtt = session.connection is not None and self._shared.connections[session.connection].is_mqtt
-        own.earned_window = flow.publish_window if is_mqtt or session.is_condition else flow.publish_first_window
+        own.is_mqtt = session.connection is not None and self._shared.connections[session.connection].is_mqtt
+        own.earned_window = flow.publish_window if own.is_mqtt or session.is_condition else flow.publish_first_window
         own.budget = self._budget(session)
         if own.budget is not None:
             own.budget.clients += 1
@@ -129,10 +130,11 @@ class PublisherCredit:
     def take(self, session: Session, last: int, count: int, size: int) -> None:
         """Count publications that a client has sent, up to the sequence `last`. Raises Refusal if it had no credit."""
         flow, own = self._shared.flow, session.publications
-        if last > own.credit_upto:
+        # The will of an MQTT client needs no credit; all else is held back by `mqtt/publishing.py`.
+        if last > own.credit_upto + own.is_mqtt:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
         # The byte window may have shrunk after the client used it; the configured one is the contract.
-        if own.unacknowledged and own.flight_bytes + size > flow.publish_window_bytes:
+        if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > flow.publish_window_bytes:
             raise Refusal("over_credit", f"more than {flow.publish_window_bytes} bytes are unacknowledged")
         own.flight_bytes += size
         self.pool_bytes += size

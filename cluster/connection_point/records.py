@@ -134,6 +134,7 @@ class ClientPublications:
     acknowledged:      everything up to this sequence is. told: the client was told so up to here, with its credit.
     settled:           the client is known to have read that everything up to this sequence is acknowledged.
     awaited:           the last publication of which the client is to be told at once.
+    is_mqtt:           its publications are made by the broker, of MQTT messages.
     asks_for_credit:   the client asks when it runs out of credit, so it is seldom told unasked (`direct_intake.py`).
     untold_bytes:      payload that is acknowledged, and the client has not been told.
     told_window, told_window_bytes: the window that the client was last told.
@@ -156,6 +157,7 @@ class ClientPublications:
     told: int = 0
     settled: int = 0
     awaited: int = 0
+    is_mqtt: bool = False
     asks_for_credit: bool = False
     untold_bytes: int = 0
     told_window: int = 0

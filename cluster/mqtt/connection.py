@@ -464,11 +464,15 @@ class MqttConnection:
 
     # Time, and the end --------------------------------------------------------------------------------------------
 
-    def tick(self, now_ms: int) -> None:
+    def tick(self, now_ms: int, *, is_read: bool = True) -> None:
         """End a connection that was silent for longer than it said, or does not end a packet; called once a
-        second, unless `has_no_deadline` says that there is no need."""
-        if self._heard is None or self.is_behind:
+        second, unless `has_no_deadline` says that there is no need.
+
+        is_read: the socket is open and being read. While it is not, the client cannot meet a deadline, so both restart.
+        """
+        if self._heard is None or not is_read:
             self._heard = TickTime(now_ms)
+            self._partial_ms = None
         if self._reader.pending and self._partial_ms is None:
             self._partial_ms = now_ms
         keep_alive = self._connect.keep_alive if self._connect is not None and self._is_in else 0

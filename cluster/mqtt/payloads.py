@@ -56,7 +56,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: str = "value"
 
 
-class _TopicMeaning(msgspec.Struct, frozen=True):
+class TopicMeaning(msgspec.Struct, frozen=True):
     """What a topic says about its payloads: the attributes from its levels, and from where to take the others."""
 
     attributes: dict[str, str]
@@ -64,7 +64,7 @@ class _TopicMeaning(msgspec.Struct, frozen=True):
     value: str = "value"
 
 
-_WITHOUT_RULE = _TopicMeaning({})
+_WITHOUT_RULE = TopicMeaning({})
 
 
 class _CompiledRule:
@@ -102,7 +102,7 @@ class _CompiledRule:
         if unknown or not rule.value:
             raise ConfigError(f"{where}: value names {sorted(unknown) or 'nothing'}, which is no level of the topic")
 
-    def meaning(self, topic: str) -> _TopicMeaning | None:
+    def meaning(self, topic: str) -> TopicMeaning | None:
         """Return what the rule says about a topic; None if it is not about it."""
         found = self._pattern.fullmatch(topic)
         if found is None:
@@ -111,7 +111,7 @@ class _CompiledRule:
         value = _PLACE.sub(lambda place: levels[place[1]], self._value)
         if not value or value == "topic" or len(value.encode()) > NAME_BYTES:
             value = "value"
-        return _TopicMeaning(levels, self._root, value)
+        return TopicMeaning(levels, self._root, value)
 
 
 class PayloadReader:
@@ -124,12 +124,12 @@ class PayloadReader:
         self, rules: tuple[PayloadRule, ...] = (), attributes: int = ATTRIBUTES, string_bytes: int = STRING_BYTES
     ) -> None:
         """attributes, string_bytes: the limits of a publication. Raises ConfigError for a rule that means nothing."""
-        self._room = attributes
-        self._string_bytes = string_bytes
+        self.attributes_max = attributes
+        self.string_bytes = string_bytes
         self.left_out = 0
         self._rules = [_CompiledRule(rule, number) for number, rule in enumerate(rules, 1)]
         # Of topics that came before; emptied when it holds _KNOWN_TOPICS.
-        self._known: dict[str, _TopicMeaning] = {}
+        self._known: dict[str, TopicMeaning] = {}
         self._decode = msgspec.json.Decoder().decode
 
     def attributes(self, topic: str, payload: bytes, taken: int = 0) -> dict[str, Value]:
@@ -137,8 +137,8 @@ class PayloadReader:
 
         topic: a valid one. taken: how many attributes the publication has besides.
         """
-        meaning = (self._known.get(topic) or self._meaning(topic)) if self._rules else _WITHOUT_RULE
-        room = self._room - len(meaning.attributes) - taken - 1
+        meaning = self.meaning(topic) if self._rules else _WITHOUT_RULE
+        room = self.attributes_max - len(meaning.attributes) - taken - 1
         found = None if meaning.root else self._read_flat(payload, room)
         if found is None:
             found = self._read(payload, meaning, room)
@@ -152,7 +152,7 @@ class PayloadReader:
 
         The decoder checks the limits, several times as fast as `_read`. Only an escape can put a null into a name.
         """
-        if payload.rfind(b"{") != 0 or len(payload) > self._string_bytes or _BACKSLASH in payload:
+        if payload.rfind(b"{") != 0 or len(payload) > self.string_bytes or _BACKSLASH in payload:
             return None
         try:
             found = _decode_flat(payload)
@@ -160,7 +160,7 @@ class PayloadReader:
             return None
         return found if len(found) <= room and "topic" not in found else None
 
-    def _read(self, payload: bytes, meaning: _TopicMeaning, room: int) -> dict[str, Value]:
+    def _read(self, payload: bytes, meaning: TopicMeaning, room: int) -> dict[str, Value]:
         """Return the attributes of any payload, at most `room` of them."""
         found: dict[str, Value] = {}
         try:
@@ -175,7 +175,11 @@ class PayloadReader:
             self._add(meaning.value, content, found, room)
         return found
 
-    def _meaning(self, topic: str) -> _TopicMeaning:
+    def meaning(self, topic: str) -> TopicMeaning:
+        """Return what the first matching rule says about a topic."""
+        return (self._known.get(topic) or self._meaning(topic)) if self._rules else _WITHOUT_RULE
+
+    def _meaning(self, topic: str) -> TopicMeaning:
         for rule in self._rules:
             meaning = rule.meaning(topic)
             if meaning is not None:
@@ -206,7 +210,7 @@ class PayloadReader:
         elif kind is int:
             fits = _INTEGER_LOWEST <= value < _INTEGER_END
         elif kind is str:
-            fits = len(value) <= self._string_bytes and (value.isascii() or len(value.encode()) <= self._string_bytes)
+            fits = len(value) <= self.string_bytes and (value.isascii() or len(value.encode()) <= self.string_bytes)
         else:
             fits = True
         if (

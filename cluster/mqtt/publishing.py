@@ -48,6 +48,9 @@ from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
 _encode = msgspec.msgpack.Encoder().encode
 _length = struct.Struct("<I").pack
 
+DIGEST_PREFIX = "topic:"
+"""Begins the replacing key of a topic that is too long to be one."""
+
 _ACCEPTED = Reason.SUCCESS, ""
 _BROKERS_OWN = ("$SYS/", "$share/")
 _REFUSED = Reason.NOT_AUTHORIZED, ""
@@ -57,7 +60,7 @@ _REFUSED = Reason.NOT_AUTHORIZED, ""
 def retained_key(topic: str) -> str:
     """Return the replacing key of what is retained at a topic: the topic, or a digest of one that is too long."""
     encoded = topic.encode()
-    return topic if len(encoded) <= KEY_BYTES else f"topic:{sha256(encoded).hexdigest()}"
+    return topic if len(encoded) <= KEY_BYTES else f"{DIGEST_PREFIX}{sha256(encoded).hexdigest()}"
 
 
 class _Unanswered(msgspec.Struct, gc=False):
@@ -216,13 +219,9 @@ class Publishing:
         return True
 
     def _has_credit(self, size: int) -> bool:
-        """Tell whether a publication of this size may be sent, with credit left for the will."""
-        last = self._next
-        if self._will is not None:
-            last += 1
-            size += len(self._will[1])
+        """Return whether a publication of this size may be sent."""
         underway = self._underway_bytes
-        return last <= self._window_upto and (not underway or underway + size <= self._window_bytes)
+        return self._next <= self._window_upto and (not underway or underway + size <= self._window_bytes)
 
     def _count(self, packet: PublishPacket) -> None:
         """Take note of a packet identifier that is in use."""
@@ -338,8 +337,8 @@ class Publishing:
     # The will -----------------------------------------------------------------------------------------------------
 
     def keep_will(self, will: Will | None) -> None:
-        """Keep what is published if the client goes without a word, and credit for it. Raises ViolationError if it is
-        too long, or for a topic of the broker's own."""
+        """Keep what is published if the client goes without a word, which needs no credit. Raises ViolationError if
+        it is too long, or for a topic of the broker's own."""
         if will is not None:
             if will.topic.startswith(_BROKERS_OWN):
                 raise ViolationError(Reason.TOPIC_NAME_INVALID, f"nobody publishes at {will.topic[:100]}")

@@ -15,6 +15,7 @@ from cluster.wire.content import Content
 from cluster.wire.frames import Facts
 
 _READINGS = ("reading", "urgent")
+_FACTS = frozenset(("$what", "$per", "$at", "$since", "$rank", "$late", "$initial", "$number"))
 
 
 def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -> Content:
@@ -25,9 +26,10 @@ def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -
     told["at"] = facts.at_us / 1e6
     optional = {"since": facts.since_us / 1e6, "rank": facts.rank, "late": facts.late, "initial": facts.initial}
     told |= {name: value for name, value in optional.items() if value} | {"number": facts.number}
-    properties = tuple((f"${name}", _property_text(value)) for name, value in told.items())
+    properties = tuple((f"${name}", property_text(value)) for name, value in told.items())
     if facts.what in _READINGS and not facts.rank:
-        return msgspec.structs.replace(reading, user_property=properties + reading.user_property)
+        own = tuple(pair for pair in reading.user_property if pair[0] not in _FACTS)  # a publisher must not forge them
+        return msgspec.structs.replace(reading, user_property=properties + own)
     # With the subscription's QoS: an alarm must not be lost because the reading behind it came with QoS 0.
     payload = msgspec.json.encode(told | {"attributes": attributes})
     return Content(payload=payload, qos=2, is_text=True, content_type="application/json", user_property=properties)
@@ -43,7 +45,7 @@ def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
     return topic_filter.replace("+", facts.what).replace("#", facts.what)
 
 
-def _property_text(value: object) -> str:
-    """Return a fact as the value of a user property. Clients refuse control characters there."""
+def property_text(value: object) -> str:
+    """Return a value as the text of a user property. Clients refuse control characters there."""
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
     return text if text.isprintable() else text.encode("unicode_escape").decode()

@@ -6,6 +6,8 @@ tokens       tokens of an existing directory
 directory    the question to an existing directory, and its answer
 template     the filters of roles, with `{user}` for the user's name
 permission   what one user may publish and receive
+publishing_rights    how `set` and `publish` apply to a publication and its replacing key
+payload_binding      finds and replaces the values of attributes in a JSON payload
 budgets      how often something may happen
 usage        what a user uses at the moment
 named_files  the last good keys of an issuer, and authorities of a directory

@@ -3,8 +3,7 @@
 Receiving: the permission and each subscription become one filter. They are joined as trees, under one `and` that is
 asked for *true*, so nothing that a subscription says can widen it.
 
-Publishing: the attributes that the role sets are written over the client's own, then the filter is asked. The result is
-packed anew, as the client's map might name an attribute twice: no reader may find the value that was written over.
+Publishing: see `publishing_rights.py`.
 
 Results of conditions follow from many readings, so their attributes do not say who may see them. A user with a filter
 as its permission gets those of conditions that see exactly what it may receive, and those that the filter grants by
@@ -14,7 +13,7 @@ about an ordinary attribute of readings, and grants no result.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -27,22 +26,16 @@ from cluster.language.normal import NOTHING, AnyAtom, NormalForm, OneOf, Pattern
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
-from cluster.mqtt.payloads import message_of
+from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role
+from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
 from cluster.users.template import ALL, NONE, filled, filled_value, tree_of
-from cluster.wire.content import content_attributes, has_content, take_content
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
-_EVERYWHERE: Final[NormalForm] = ((),)
 _NOWHERE: Final[NormalForm] = ()
-_MALFORMED = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-
-PIECE_BYTES: Final = 4096
-"""Length of the text attributes that carry a payload which is made anew."""
+_WITHOUT_RULES: Final = PayloadReader()
 
 _encode = msgspec.msgpack.Encoder().encode
-_values = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
-_raw_values = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class Permission:
@@ -58,7 +51,7 @@ class Permission:
     """
 
     __slots__ = (
-        *("_given", "_publish", "_receive", "_receive_tree", "_set", "limits", "publishes", "receives", "role"),
+        *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_granted_results", "_scope", "defines", "names_conditions"),
         *("unrestricted_publish", "unrestricted_receive", "user"),
     )
@@ -70,14 +63,15 @@ class Permission:
         self.limits = given.limits
         self._given = _encode(given)  # in which 1 and true differ, as they do not to Python
         self._receive_tree, self._receive, self.receives = _of_user(given.receive, user)
-        _, self._publish, self.publishes = _of_user(given.publish, user)
-        self._set = {name: msgspec.Raw(_encode(filled_value(value, user))) for name, value in given.set.items()}
+        _, publish, self.publishes = _of_user(given.publish, user)
+        values = {name: filled_value(value, user) for name, value in given.set.items()}
+        self._rights = PublishingRights(user, publish, self.publishes, values)
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
         self._granted_results = tuple(atoms for atoms in self._receive if any(map(_grants_by_name, atoms)))
-        self.unrestricted_receive = self._receive == _EVERYWHERE
-        self.unrestricted_publish = self._publish == _EVERYWHERE and not self._set
+        self.unrestricted_receive = self._receive == EVERYWHERE
+        self.unrestricted_publish = publish == EVERYWHERE and not values
 
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
         """Return the cluster's limits for a filter, lowered to those of the role."""
@@ -112,8 +106,8 @@ class Permission:
         if self.unrestricted_receive:
             return True
         try:
-            values = _values(payload)
-        except _MALFORMED:
+            values = decode_values(payload)
+        except MALFORMED:
             return False
         if SCOPE_ATTRIBUTE not in values:
             return normal_matches(self._receive, values)
@@ -135,47 +129,31 @@ class Permission:
             which = f"only conditions named '{self.user}/...'" if self.defines == "own" else "no conditions"
             raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)
 
-    def published(self, payload: bytes) -> bytes:
-        """Return a publication of the user as others get it, with what the role sets. Raises NotPermittedError.
+    def published(self, payload: bytes, payloads: PayloadReader = _WITHOUT_RULES, *, is_mqtt: bool = False) -> bytes:
+        """Return a publication of the user as others get it, with what the role sets.
 
-        Other values stay as they are to the byte. Some malformed publications pass, which the matchers refuse. Where an
-        MQTT client has sent other values than the role sets, its payload is made anew, as subscribers read it.
+        Other values stay as they are to the byte. Some malformed publications pass, which the matchers refuse.
+
+        Args:
+            payloads: Has the cluster's payload rules and the limits of a publication.
+            is_mqtt: The broker has made the publication of an MQTT message. No other may carry a payload.
+
+        Raises:
+            NotPermittedError: The role does not allow it.
         """
-        if self.unrestricted_publish:
-            return payload
-        if self._publish == _NOWHERE:
-            raise NotPermittedError("permission: this user publishes nothing")
-        try:
-            own = _raw_values(payload)
-            if SCOPE_ATTRIBUTE in own or SHARED_ATTRIBUTE in own:
-                raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
-            written = _encode(own | self._set)
-            if has_content(payload) and self._is_contradicted(own):
-                written = _with_payload_of_attributes(written)
-            allowed = self._publish == _EVERYWHERE or normal_matches(self._publish, _values(written))
-        except _MALFORMED as error:
-            raise NotPermittedError(f"malformed: {error}") from error
-        if not allowed:
-            raise NotPermittedError(f"permission: this user publishes only {self.publishes}")
-        return written
+        return payload if self.unrestricted_publish else self._rights.published(payload, payloads, is_mqtt=is_mqtt)
 
-    def _is_contradicted(self, own: dict[str, msgspec.Raw]) -> bool:
-        """Tell whether a client has sent another value for an attribute that the role sets.
+    def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
+        """Return the replacing key that is used in place of a client's, so that it takes no other user's topic.
 
-        The topic does not count, as it does not stand in the payload.
+        Where the role sets the topic, that is the key of all that is retained by MQTT. Where it sets or restricts the
+        topic, a key of the SDK that is none of the user's topics becomes `#USER/KEY`.
         """
-        return any(name != "topic" and bytes(own.get(name, value)) != bytes(value) for name, value in self._set.items())
+        return self._rights.key(key, is_mqtt=is_mqtt)
 
     def may_replace(self, payload: bytes) -> bool:
-        """Tell whether this publication, as others get it, could be one of the user's."""
-        if self.unrestricted_publish:
-            return True
-        try:
-            written = _raw_values(payload)
-            own = all(bytes(written.get(name, b"")) == bytes(value) for name, value in self._set.items())
-            return own and normal_matches(self._publish, _values(payload))
-        except _MALFORMED:
-            return False
+        """Return whether this publication, as others get it, could be one of the user's."""
+        return self.unrestricted_publish or self._rights.may_replace(payload)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Permission):
@@ -187,17 +165,6 @@ class Permission:
 
     def __repr__(self) -> str:
         return f"Permission({self.user!r}, {self.role!r}, receives {self.receives}, publishes {self.publishes})"
-
-
-def _with_payload_of_attributes(publication: bytes) -> bytes:
-    """Return a publication of an MQTT client whose payload is JSON of the attributes, not what the client has sent."""
-    values: dict[str, Any] = _values(publication)
-    content = take_content(values)
-    if content is None:
-        return publication
-    _, payload = message_of(values, "")
-    carried = content_attributes(msgspec.structs.replace(content, payload=payload), PIECE_BYTES)
-    return _encode(carried | {name: value for name, value in _raw_values(publication).items() if name in values})
 
 
 def _grants_by_name(atom: AnyAtom) -> bool:
@@ -216,7 +183,7 @@ def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
         form = normal_form(tree, DEFAULT_LIMITS)
     except FilterError:
         return None, _NOWHERE, NONE  # it is true for other names alone
-    return tree, form, ALL if form == _EVERYWHERE else text_of(tree)
+    return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
 EVERYTHING_ALLOWED: Final = Permission("", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all"))

@@ -16,7 +16,6 @@ from cluster.language.normal import NormalForm
 from cluster.language.tree import Tree
 from cluster.users.document import Limits, Role
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from cluster.wire.content import Content, content_attributes, take_content
 from tests.properties.test_language import filters, near_values, random_attributes
 
 pack = msgspec.msgpack.encode
@@ -151,25 +150,6 @@ def test_what_the_role_sets_stands_over_what_the_client_says() -> None:
     own = permission(set={"station": "station {user}", "floor": 3, "indoors": None}, publish="all")
     written = own.published(pack({"station": "forged", "no2": 41.5}))
     assert unpack(written) == {"station": "station pza", "no2": 41.5, "floor": 3, "indoors": None}
-
-
-def test_a_device_s_payload_says_nothing_else_than_the_role_sets() -> None:
-    station = permission(publish="all", set={"station": "{user}", "topic": "air/{user}"})
-
-    def sent(payload: bytes, **attributes: Any) -> tuple[dict[str, Any], Content | None]:
-        content = Content(payload=payload, qos=1, retain=True, content_type="x")
-        published = unpack(station.published(pack(content_attributes(content, 65_536) | attributes | {"topic": "a"})))
-        return published, take_content(published)
-
-    attributes, content = sent(b'{"station": "other", "no2": 45.5}', station="other", no2=45.5)
-    assert attributes == {"station": "pza", "no2": 45.5, "topic": "air/pza"}
-    assert content is not None
-    assert msgspec.json.decode(content.payload) == {"station": "pza", "no2": 45.5}
-    assert (content.qos, content.retain, content.content_type) == (1, True, "x")
-    for payload, found in ((b'{"station":  "pza"}', {"station": "pza"}), (b" 21.7", {"value": 21.7})):
-        _, content = sent(payload, **found)
-        assert content is not None
-        assert content.payload == payload, "it says nothing false, so it stays as it is"
 
 
 def test_an_attribute_given_twice_does_not_pass_a_second_value_on() -> None:

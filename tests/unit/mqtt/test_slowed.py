@@ -1,0 +1,79 @@
+"""MQTT clients that reach the rate limit of their role, on a simulated clock."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from cluster.messages import OperatorRequest
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
+from cluster.users import document
+from cluster.users.document import Limits, Role, User, UsersDocument
+from cluster.users.secrets import stored_secret
+from tests.properties.mqtt_world import MqttWorld
+from tests.unit.mqtt.test_timers import WILL, Scripted
+
+SECRETS = (str(stored_secret("made")),)
+
+
+def limited(limits, **login):
+    """Return a world, a subscriber, and a device with these limits."""
+    world = MqttWorld(0, [])
+    roles = {"lamp": Role(publish="all", limits=limits), "operator": Role(receive="all")}
+    users = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))
+    world.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
+    world.wait(1)
+    watcher = Scripted(world, "watcher", 0, "lamp/#", username="operator", password=b"made")
+    return world, watcher, Scripted(world, "lamp", 1, username="lamp", password=b"made", **login)
+
+
+def readings(count, qos=0):
+    return [PublishPacket("lamp/n", b"%d" % n, qos, packet_id=n + 1 if qos else 0) for n in range(count)]
+
+
+def expected(count):
+    return [("lamp/n", str(n)) for n in range(count)]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+@pytest.mark.parametrize(
+    "limits", [Limits(publications_per_s=1), Limits(publications_per_s=10), Limits(bytes_per_s=99)]
+)
+def test_a_device_with_a_will_is_only_slowed_down(limits, qos):
+    world, watcher, lamp = limited(limits, will=Will("lamp/state", b"offline"))
+    lamp.say(*readings(15, qos))
+    lamp.drop()
+    world.wait(20)
+    assert watcher.messages() == expected(15) + WILL
+    assert not world.assembly.roles[world.assembly.connection_points()[1]].machine.gauges()["connections"]
+
+
+def test_a_will_is_published_while_the_user_has_no_credit():
+    world, watcher, lamp = limited(Limits(publications_per_s=1))
+    lamp.say(*readings(1))
+    Scripted(world, "other", 1, username="lamp", password=b"made", will=Will("lamp/state", b"offline")).drop()
+    world.wait(1)
+    assert watcher.messages() == expected(1) + WILL
+
+
+def test_a_packet_may_stay_incomplete_while_the_socket_is_not_read():
+    world, watcher, lamp = limited(Limits(publications_per_s=10))
+    data = b"".join(encode(packet, 5) for packet in readings(300))
+    lamp.up.append(data[:-2])
+    world.wait(18)
+    assert lamp.socket is not None
+    lamp.up.append(data[-2:])
+    world.wait(14)
+    assert watcher.messages() == expected(300)
+    lamp.up.append(data[:2])
+    world.wait(13)
+    assert isinstance(lamp.came[-1], DisconnectPacket), "the deadline holds again"
+
+
+def test_the_backlog_of_a_closed_socket_outlasts_the_keep_alive():
+    world, watcher, lamp = limited(Limits(publications_per_s=2), keep_alive=2)
+    lamp.say(*readings(20), DisconnectPacket())
+    lamp.drop()
+    world.wait(12)
+    assert watcher.messages() == expected(20)
