@@ -26,7 +26,8 @@ class StoreError(KittiwakeError):
 def open_database(path: Path, file_format: int, script: str, *, timeout_s: float) -> sqlite3.Connection:
     """Open the file, made if it is not there; others are kept out until it is closed. Raises StoreError.
 
-    file_format: written as the file's user_version; files of another one are not read.
+    file_format: written as the file's user_version; files of a higher one are not read. The caller reads
+                 all lower ones.
     script:      sets up how it is written, and the tables that are not there.
     timeout_s:   to wait for another process to let go of it.
     """
@@ -45,7 +46,7 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         # Before the log is opened: then SQLite needs no shared memory for it, and locks out other processes.
         database.execute("PRAGMA locking_mode = EXCLUSIVE")
         (version,) = database.execute("PRAGMA user_version").fetchone()
-        if version not in (0, file_format):
+        if not 0 <= version <= file_format:
             raise StoreError(f"{path}: format {version}, this is for {file_format}")
         database.executescript(script)
         database.execute(f"PRAGMA user_version = {file_format}")

@@ -247,7 +247,7 @@ def _layers(config: Config) -> str:
         (
             plural(layers.connection_points, "connection point"),
             plural(layers.access_points, "access point"),
-            plural(layers.matchers, "matcher"),
+            plural(layers.matchers * layers.matcher_copies, "matcher"),
             plural(layers.exit_points, "exit point"),
         )
     )

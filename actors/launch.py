@@ -268,7 +268,7 @@ async def _start(
         if own:
             # They load while the coordinator does. On a given Ray cluster they would reserve cores too early.
             tag = secrets.token_hex(4)  # names on disk from an earlier run must not fit these processes
-            for number in range(sum(msgspec.structs.astuple(config.layers))):
+            for number in range(config.layers.slices):
                 name = f"{PREFIX}{tag}-{number}"
                 options = actor_options(name, config, own)
                 first.append((name, ray.remote(RoleActor).options(**options).remote(config.output.path is not None)))

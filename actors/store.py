@@ -16,8 +16,8 @@ from actors.database import StoreError, open_database, transaction
 from cluster.coordinator.memory import CoordinatorMemory, Operation, decode_memory, decode_operation
 from cluster.coordinator.operations import HISTORY
 
-FORMAT = 1
-"""Written as the file's user_version; files of another one are not read."""
+FORMAT = 2
+"""Written as the file's user_version. Format 1 has a single copy of the matchers, and is read as it is."""
 
 # With a write-ahead log, FULL syncs at each commit: what the coordinator has announced survives a power cut.
 _OPEN = """

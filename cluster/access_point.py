@@ -1,9 +1,10 @@
-"""The access point: sends publications to all matchers and subscriptions to their owner, and numbers what it sends.
+"""The access point: sends publications to one copy of the matchers and subscriptions to their holders.
 
-A publication goes to every matcher of the view, a subscription to the matcher that owns its key group. Each batch
-carries all that the later layers need: the epoch, the matchers that must answer, and for each run its exit point and a
-sequence without gaps for (access point, epoch, exit point). So no later layer counts answers against a number that
-could change meanwhile, as the threshold of the E-SilboPS paper (section 5) does.
+A batch goes to every matcher of the serving copy that has been sent the fewest publications, so even a single publisher
+uses all copies. A change of a subscription goes to its holder in every copy, and is confirmed when all have it. Each
+batch carries all that the later layers need: the epoch, the matchers that must answer, and for each run its exit point
+and a sequence without gaps for (access point, epoch, exit point). So no later layer counts answers against a number
+that could change meanwhile, as the threshold of the E-SilboPS paper (section 5) does.
 
 Order: a client's messages come on one lane and leave on one lane to each matcher. A changed subscription closes the
 batch that is being gathered, so it cannot overtake publications.
@@ -12,10 +13,10 @@ A view change, here:
 
     SERVING     one view
     Prepare     the next view is known                                          -> PREPARED
-    Begin       Mark to all matchers; changes go to the owners of both views    -> MARKED
+    Begin       Mark to all matchers; changes go to the holders of both views   -> MARKED
                 (a newcomer is it from Prepare on, without a Mark)
     Commit      Switch to all matchers; publications are of the next epoch      -> SWITCHED
-    Retire      changes go to the new owners alone                              -> SERVING
+    Retire      changes go to the new holders alone                             -> SERVING
     Abort       from PREPARED or MARKED: the next view is forgotten             -> SERVING
 
 If access points come or go, clients may get another one. Then Commit alone changes nothing here: each connection point
@@ -29,6 +30,7 @@ it sends that again.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from itertools import accumulate
 
 from cluster.config import Config
@@ -72,6 +74,7 @@ from cluster.messages import (
 )
 from cluster.view import View, view_of
 from cluster.view.routing import exit_point_of
+from cluster.wire.columns import u32
 
 
 class AccessPoint:
@@ -88,6 +91,7 @@ class AccessPoint:
         self._gathered: list[Publications] = []
         self._gathered_count = 0
         self._gathered_view: View | None = None
+        self._copy_loads: dict[int, int] = {}  # publications sent to each serving copy
         # (connection point, change) -> matchers that have not answered
         self._unanswered: dict[tuple[int, int], set[int]] = {}
         self._next: View | None = None
@@ -183,10 +187,14 @@ class AccessPoint:
         if view is not self._gathered_view:
             self._send_batch()
             self._gathered_view = view
-        self._gathered.append(message)
-        self._gathered_count += len(message.lengths) // 4
-        if self._gathered_count >= self._batch_publications:
-            self._send_batch()
+            assert view is not None, "a publication before a view"
+            self._copy_loads = dict.fromkeys(view.serving, 0)
+        # A connection point sends all that it has in one message, which must not all go to one copy.
+        for part in _split(message, self._batch_publications) if len(self._copy_loads) > 1 else (message,):
+            self._gathered.append(part)
+            self._gathered_count += len(part.lengths) // 4
+            if self._gathered_count >= self._batch_publications:
+                self._send_batch()
 
     def _view_for(self, connection_point: int) -> View | None:
         """Return the view that the connection point's traffic is of at the moment."""
@@ -214,12 +222,16 @@ class AccessPoint:
             lengths = b"".join([message.lengths for message in gathered])
             payload = b"".join([message.payload for message in gathered])
         exit_points, exit_sequences = self._number(view, runs)
-        expect = list(view.matchers)
-        batch = Batch(view.epoch, expect, self._sequence, runs, exit_points, exit_sequences, lengths, payload)
+        index = min(self._copy_loads, key=self._copy_loads.__getitem__)
+        self._copy_loads[index] += count
+        copy = view.copies[index]
+        batch = Batch(
+            view.epoch, copy.matchers, self._sequence, runs, exit_points, exit_sequences, lengths, payload, index
+        )
         self._sequence += count
         self.counters["publications"] += count
         self.counters["batches"] += 1
-        self._out.append(Broadcast(view.peers(MATCHER), batch))
+        self._out.append(Broadcast(copy.peers, batch))
 
     def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
         """Return each run's exit point, and the sequence of its first publication there."""
@@ -243,9 +255,9 @@ class AccessPoint:
         self.counters["changes"] += len(changes)
         by_owner: defaultdict[int, list[SubscriptionChange]] = defaultdict(list)
         for change in changes:
-            owners = {self._view.owner(change.subscription)}
+            owners = set(self._view.holders(change.subscription))
             if self._marked and self._next is not None:
-                owners.add(self._next.owner(change.subscription))
+                owners.update(self._next.holders(change.subscription))
             self._unanswered[connection_point.slot, change.change] = owners
             for owner in sorted(owners):
                 by_owner[owner].append(change)
@@ -402,3 +414,17 @@ class AccessPoint:
             self._route(peer, changes)
         for peer, message in parked_publications:
             self._publications(peer, message)
+
+
+def _split(message: Publications, size: int) -> Iterator[Publications]:
+    """Yield the message in parts of whole runs. Each part but the last has at least `size` publications."""
+    lengths = u32(message.lengths)
+    first_run = first = end = offset = 0
+    for next_run, run in enumerate(message.runs[:-1] if len(lengths) > size else (), start=1):
+        end += run.count
+        if end - first >= size:
+            stop = offset + int(lengths[first:end].sum())
+            runs = message.runs[first_run:next_run]
+            yield Publications(runs, message.lengths[4 * first : 4 * end], message.payload[offset:stop])
+            first_run, first, offset = next_run, end, stop
+    yield Publications(message.runs[first_run:], message.lengths[4 * first :], message.payload[offset:])

@@ -32,8 +32,9 @@ class Admin:
     """What an operator can do. All methods raise KittiwakeError with the coordinator's own words when it refuses.
 
     An operation brings the cluster to the sizes that one `scale` asked for. It is a dict: `number`,
-    `wanted` (slots by layer), `state` (running, done, aborted or merged), `reason`, `groups_moved`, `groups_minimum`,
-    `entries`, `bytes`, `duration_ms`, and `steps`, one for each view change, with its `phases_ms`.
+    `wanted` (slots by layer), `copies` (of the matchers), `state` (running, done, aborted or merged), `reason`,
+    `groups_moved`, `groups_minimum`, `entries`, `bytes`, `duration_ms`, and `steps`, one for each view change, with
+    its `phases_ms`.
     """
 
     def __init__(self, ask: Ask, begun: Callable[[Document], None] = lambda operation: None) -> None:
@@ -60,6 +61,7 @@ class Admin:
         access_points: int | None = None,
         matchers: int | None = None,
         exit_points: int | None = None,
+        matcher_copies: int | None = None,
         replace: Sequence[tuple[str, int]] = (),
         strategy: str | None = None,
         wait: bool = True,
@@ -67,11 +69,12 @@ class Admin:
     ) -> Document:
         """Bring the layers to these numbers of slices, and replace those in `replace` by new ones, in one operation.
 
+        matchers: how many matchers share the subscriptions. matcher_copies: how many such sets share the publications.
         wait: until the operation is done or aborted; its `state` says which. If a later operation took over from it,
               that one is waited for and returned. Without `wait` the operation is returned as it is at its beginning.
         timeout_s: raise KittiwakeError if it still runs then; it goes on.
         """
-        counts = (connection_points, access_points, matchers, exit_points)
+        counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
         answer = await self._request("scale", _target(*counts, replace, strategy))
         number: int = answer["operation"]
         operation = await self._operation(number)
@@ -91,11 +94,12 @@ class Admin:
         access_points: int | None = None,
         matchers: int | None = None,
         exit_points: int | None = None,
+        matcher_copies: int | None = None,
         replace: Sequence[tuple[str, int]] = (),
         strategy: str | None = None,
     ) -> Document:
         """Return what `scale` with the same arguments would do, and do nothing."""
-        counts = (connection_points, access_points, matchers, exit_points)
+        counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
         return await self._request("plan", _target(*counts, replace, strategy))
 
     async def busiest(self, top: int = 20) -> Document:
@@ -255,6 +259,7 @@ def _target(
     access_points: int | None,
     matchers: int | None,
     exit_points: int | None,
+    matcher_copies: int | None,
     replace: Sequence[tuple[str, int]],
     strategy: str | None,
 ) -> Document:
@@ -263,6 +268,7 @@ def _target(
         "access_points": access_points,
         "matchers": matchers,
         "exit_points": exit_points,
+        "matcher_copies": matcher_copies,
         "replace": [list(pair) for pair in replace] or None,
         "strategy": strategy,
     }

@@ -50,7 +50,7 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Measures
 from cluster.view import View, view_of
-from cluster.view.assignment import moved_groups
+from cluster.view.assignment import group_moves
 
 DOWNSTREAM = {
     CONNECTION_POINT: ACCESS_POINT,
@@ -141,6 +141,7 @@ class Role:
             case LaneDown(peer):
                 self._up.discard(peer)
             case Received(_, Install() | Recover() as install):
+                out = [*out, *self._disconnect_dropped(install)]
                 self._view = view_of(install)
                 self._next = None
                 return [*out, *self._connect(self._downstream(self._view), {}, Installed(install.epoch))]
@@ -169,6 +170,19 @@ class Role:
         """Return what the machine counts and holds, and the view that it serves."""
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
 
+    def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:
+        """End the lanes to matchers that a failover has taken out of the view.
+
+        Gone does that too, but is lost if the coordinator crashes. No later incarnation need replace such a lane, and
+        its unconfirmed messages would keep this slice from ever leaving.
+        """
+        if not isinstance(message, Recover):
+            return []
+        replaced = {Peer(*name) for name in message.replaced if name[0] == MATCHER}
+        dropped = replaced - {member.peer for member in message.members}
+        known = {member for view in (self._view, self._next) if view is not None for member in view.members}
+        return [Disconnect(one) for one in sorted(known, key=lambda one: one.incarnation) if one.peer in dropped]
+
     def _downstream(self, view: View) -> list[Member]:
         return [member for member in view.members if member.layer == DOWNSTREAM[self.peer.layer]]
 
@@ -176,10 +190,9 @@ class Role:
         """Return the members of this slice's own layer with which it exchanges state in the view change."""
         slots: set[int] = set()
         if self.peer.layer == MATCHER:
-            for group in moved_groups(before.owners, after.owners):
-                way = {before.owner_of_group(group), after.owner_of_group(group)}
-                if self.peer.slot in way:
-                    slots |= way
+            for _, source, target in group_moves(before.owners, after.owners):
+                if self.peer.slot in (source, target):
+                    slots.update((source, target))
         elif self.peer.layer == EXIT_POINT and before.exit_points != after.exit_points:
             slots = {*before.exit_points, *after.exit_points}
         slots.discard(self.peer.slot)

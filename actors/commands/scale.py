@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 LAYERS = ("connection_points", "access_points", "matchers", "exit_points")
-
+COPIES = "matcher_copies"
 
 Document = dict[str, Any]
 
@@ -43,9 +43,10 @@ def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]
     found: dict[str, int] = {}
     for first, second in zip(runs[::2], runs[1::2], strict=True):
         name, count = (first[1], second[1]) if first[0] else (second[1], first[1])
-        layer = layer_of(name)
+        layer = COPIES if re.fullmatch(r"(matchers?[\s_-]+)?cop(y|ies)", name.lower()) else layer_of(name)
         if layer is None:
-            raise click.BadParameter(f"unknown layer {name!r}; expected one of {', '.join(LAYERS)}", ctx, param)
+            known = ", ".join((*LAYERS, COPIES))
+            raise click.BadParameter(f"unknown layer {name!r}; expected one of {known}", ctx, param)
         if not (count.isascii() and count.isdigit()) or not int(count):
             raise click.BadParameter(f"{layer}: {count!r} is not a whole number above 0", ctx, param)
         if layer in found:
@@ -101,11 +102,15 @@ def scale(
 ) -> None:
     """Bring layers (connection_points, access_points, matchers, exit_points) to so many slices, all in one operation.
 
+    `matchers` splits the subscriptions, for memory and frequent changes. `matcher_copies` runs several such sets, which
+    split the publications, for throughput and failover.
+
     Publishers and subscribers go on meanwhile. Ctrl-C ends the waiting, not the operation: `kittiwake abort` does that.
     Exit code 0 when it is done, 1 if it is refused or given up.
 
     \b
     kittiwake scale matchers=3
+    kittiwake scale matcher_copies=2
     kittiwake scale matchers 4 exit_points 2 access_points 2
     kittiwake scale matchers=8 --plan
     """

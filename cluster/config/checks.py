@@ -5,9 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from cluster.config.sections import (
-    Config,
-)
+from cluster.config.sections import MAX_SLOTS, Config
 from cluster.errors import FilterError, RefusedError
 from cluster.loopback import is_loopback
 
@@ -35,6 +33,8 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     """Yield settings that contradict each other: the key to change, and why. guarded: as for `load_config`."""
+    if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
+        yield ("layers.matcher_copies", f"times layers.matchers it is more than {MAX_SLOTS} processes")
     port = config.client_port
     last = port.port + config.layers.connection_points - 1
     if port.port and last > 65535:

@@ -21,7 +21,12 @@ from cluster.loopback import is_loopback
 if TYPE_CHECKING:
     from cluster.messages import Definition
 
-Count = Annotated[int, Meta(ge=1, le=2047)]
+MAX_SLOTS = 2047
+"""The most slices that a layer can have."""
+MAX_COPIES = 64
+"""The most copies of the matchers. Each adds 8 kB to a view, and gets every change of a subscription."""
+
+Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 
@@ -49,14 +54,22 @@ class Layers(Settings, frozen=True):
 
     connection_points: Slices that clients connect to.
     access_points: Slices that spread subscriptions and publications over the matchers.
-    matchers: Slices that hold the subscriptions and search them for each publication.
+    matchers: Slices that share the subscriptions and search them for each publication: the partitions.
     exit_points: Slices that put the matchers' answers together and write the output.
+    matcher_copies: Complete sets of matchers, which share the publications and stand in for each other. There are
+        `matchers` times `matcher_copies` matcher processes.
     """
 
     connection_points: Count = 1
     access_points: Count = 1
     matchers: Count = 1
     exit_points: Count = 1
+    matcher_copies: Annotated[int, Meta(ge=1, le=MAX_COPIES)] = 1
+
+    @property
+    def slices(self) -> int:
+        """The number of slices in all layers together."""
+        return self.connection_points + self.access_points + self.matchers * self.matcher_copies + self.exit_points
 
 
 class TlsFiles(Settings, frozen=True):

@@ -250,7 +250,7 @@ class Changes:
             return
         for session in list(self._shared.sessions.values()):
             for held in list(session.subscriptions.held.values()):
-                if everything or view.owner(held.subscription) in matchers:
+                if everything or not matchers.isdisjoint(view.holders(held.subscription)):
                     yield session.access_point, held
 
     def _superseded(self, change: PendingChange) -> bool:

@@ -107,7 +107,7 @@ class ViewChanges:
         everything = (CONNECTION_POINT, self._shared.slot) in message.replaced
         if everything:
             self._parts.durable_sessions.told()
-        matchers = {slot for layer, slot in message.replaced if layer == MATCHER}
+        matchers = {slot for layer, slot in message.replaced if layer == MATCHER and slot in view.matchers}
         self._parts.changes.rebuild(view, matchers, everything=everything)
 
     def resume(self, epoch: int) -> None:

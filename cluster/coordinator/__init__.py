@@ -18,13 +18,14 @@
     leavers            slices that are to leave: their clients move first
     steps              one view change after another, until the cluster has the slots that are wanted
     scaling            the operators' requests scale, plan and abort
+    repairs            restores the grid of matchers after a failover
     recoveries         replaces slices that have died
     arrivals           slices join: at the start, as newcomers, after a crash of theirs or of the coordinator
     watcher            time passes, lanes break, processes die: what follows from it
 
     measures           the cluster in numbers, for the autoscaler and the metrics
     status_document    the cluster as a document, for `kittiwake status`
-    attributes         asks a matcher for the attributes of recent publications
+    attributes         asks the matchers for the attributes of recent publications
     questions          `why` and `clients`: asks connection points and puts their answers together
     definitions        the list of defined conditions, and who may change it
     conditions         hands that list to the connection points, starts conditions, ends leases

@@ -12,14 +12,16 @@ from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import sizes_of
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.coordinator.target import PLURALS, slots_of
+from cluster.coordinator.target import COPIES, PLURALS, target_of
 from cluster.messages import CONNECTION_POINT, Installed, Join, Peer, Send, Stop
 from cluster.view import first_view
 
 
 def expected_slots(config: Config) -> tuple[Peer, ...]:
     """Return the slots that the configuration asks for, by layer and number."""
-    return tuple(Peer(PLURALS[plural], slot) for plural, size in sizes_of(config).items() for slot in range(size))
+    sizes = sizes_of(config)
+    sizes["matchers"] *= sizes[COPIES]
+    return tuple(Peer(layer, slot) for plural, layer in PLURALS.items() for slot in range(sizes[plural]))
 
 
 class Arrivals:
@@ -104,10 +106,10 @@ class Arrivals:
         records = sorted(shared.records.items())
         if any(record.join is None for _, record in records):
             return
-        view = shared.view = first_view(record.member(peer) for peer, record in records)
+        view = shared.view = first_view([record.member(peer) for peer, record in records], self._configured[COPIES])
         install = shared.memory.view = view.install()
         shared.memory.epoch = view.epoch
-        shared.memory.wanted = slots_of(view)
+        shared.memory.want(target_of(view))
         shared.remember()
         shared.state = State.INSTALLING
         shared.out += [Send(peer, install) for peer, _ in records]

@@ -17,7 +17,8 @@ later target takes effect from wherever the cluster is, and its own crash at any
 
 A role whose lane is down is lost; `status` says so, and a view change that is not decided yet is aborted. One that
 reports nothing for `role_lost_ms`, or is said to have Died by those who run it, is dead: what is left of it is ended,
-and another incarnation takes its slot (`recovery.py`). Until then the view does not change.
+and another incarnation takes its slot (`recovery.py`). Until then the view does not change. A matcher that has a copy
+is not waited for (`recoveries.py`).
 
 It also keeps which client id is logged in where (`sessions.py`), and passes operators' questions about them on
 (`questions.py`).
@@ -45,6 +46,7 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.questions import Questions
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
+from cluster.coordinator.repairs import Repairs
 from cluster.coordinator.requests import Autoscaler, OperatorRequests
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests
@@ -138,7 +140,8 @@ class Coordinator:
         scaling = ScaleRequests(shared, operations, waves, steps)
         conditions = self._conditions = ConditionKeeper(shared, config, roster)
         users = self._users = UserDistribution(shared, roster, conditions)
-        recoveries = self._recoveries = Recoveries(shared, config, roster, questions, leavers, steps, scaling)
+        repairs = self._repairs = Repairs(shared, operations, scaling)
+        recoveries = self._recoveries = Recoveries(shared, config, roster, questions, leavers, steps, scaling, repairs)
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
         self._watcher = SliceWatcher(shared, questions, newcomers, leavers, steps, recoveries, arrivals)
         self._measures = ClusterMeasures(shared, operations)
@@ -191,6 +194,7 @@ class Coordinator:
                 self._watcher.died(peer, reason)
             case Tick(now_ms):
                 self._watcher.tick(now_ms)
+                self._repairs.go_on()
                 self._conditions.tick()
             case _:
                 pass

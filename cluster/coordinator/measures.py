@@ -33,6 +33,7 @@ class ClusterMeasures:
             self.changing,
             slices,
             None if done is None else (done.number, done.duration_ms),
+            () if view is None else view.partitions,
         )
 
     @property
@@ -52,6 +53,8 @@ class ClusterMeasures:
         dead = set() if shared.recovery is None else set(shared.recovery.replaced)
         found = dict(shared.ledger.counters) | {
             "view_epoch": observed.epoch,
+            "matcher_partitions": len(observed.partitions),
+            "matcher_copies": 0 if shared.view is None else len(shared.view.serving),
             "transition_running": int(observed.changing),
             "coordinator_sessions": len(shared.sessions),
             "conditions": len(shared.memory.conditions),

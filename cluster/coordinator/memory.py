@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.coordinator.target import Slots
-from cluster.messages import Definition, Install, Member, Users
+from cluster.coordinator.target import Slots, Target
+from cluster.messages import MATCHER, Definition, Install, Member, Users
+from cluster.view.assignment import Grid
 
 
 class CoordinatorMemory(msgspec.Struct, array_like=True):
@@ -28,6 +29,8 @@ class CoordinatorMemory(msgspec.Struct, array_like=True):
     client_addresses: `host:port` of each connection point, by slot, so that its next incarnation listens there as well;
                  after a space that for MQTT, if it has one. Forgotten when the whole cluster stops, as then the
                  configuration decides.
+    grid:        the wanted matchers by copy; empty for a single copy.
+    repair:      the partitions and copies to restore after a failover; None if no repair is due.
     """
 
     epoch: int = 0
@@ -45,6 +48,18 @@ class CoordinatorMemory(msgspec.Struct, array_like=True):
     users_version: int = 0
     conditions: dict[str, Definition] = {}
     conditions_version: int = 0
+    grid: Grid = []
+    repair: tuple[int, int] | None = None
+
+    @property
+    def target(self) -> Target:
+        """`wanted` and `grid` together."""
+        return Target(self.wanted, self.grid or [self.wanted[MATCHER]])
+
+    def want(self, target: Target) -> None:
+        """Set `wanted` and `grid`."""
+        self.wanted = target.slots
+        self.grid = target.grid if len(target.grid) > 1 else []
 
 
 class Step(msgspec.Struct):
@@ -63,6 +78,7 @@ class Operation(msgspec.Struct):
 
     wanted:         slots by layer. groups_minimum: key groups that must move for it at least.
     former:         the slots that there were when it began.
+    copies, former_copies: of the matchers, as wanted and when it began.
     state:          running, done, aborted (the steps before the last one stand) or merged (into a later one).
     started_ms:     on the coordinator's clock. duration_ms: so far, or in all.
     """
@@ -80,6 +96,8 @@ class Operation(msgspec.Struct):
     duration_ms: int = 0
     steps: list[Step] = []
     former: Slots = {}
+    copies: int = 1
+    former_copies: int = 1
 
 
 def encode_memory(memory: CoordinatorMemory) -> bytes:

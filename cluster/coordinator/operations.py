@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from cluster.coordinator.memory import Operation, Step
 from cluster.coordinator.shared import SharedState
-from cluster.coordinator.target import Slots, slots_of
+from cluster.coordinator.target import Target, slots_of, target_of
 from cluster.coordinator.transition import Transition
 
 HISTORY = 100
@@ -30,14 +30,14 @@ class Operations:
         if shared.view is not None:
             self.present = next((one for one in self.history if one.state == "running"), None)
             if self.present is None:
-                shared.memory.wanted = slots_of(shared.view)
+                shared.memory.want(target_of(shared.view))
 
     @property
     def running(self) -> bool:
         """Whether an operation runs."""
         return self.present is not None and self.present.state == "running"
 
-    def begin(self, wanted: Slots, strategy: str, minimum: int) -> Operation:
+    def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
         """Begin an operation; one that still runs ends as merged into it.
 
         wanted: the target. minimum: the fewest key groups that must move for it.
@@ -46,10 +46,11 @@ class Operations:
         memory = shared.memory
         memory.operation += 1
         self.end("merged", f"into operation {memory.operation}")
-        memory.wanted = wanted
+        memory.want(wanted)
         memory.strategy = strategy
-        operation = self.present = Operation(memory.operation, wanted, strategy, minimum, shared.now_ms)
+        operation = self.present = Operation(memory.operation, wanted.slots, strategy, minimum, shared.now_ms)
         operation.former = slots_of(shared.in_force)
+        operation.copies, operation.former_copies = len(wanted.grid), len(shared.in_force.serving)
         self.history = [*self.history, operation][-HISTORY:]
         shared.remember(operation)
         return operation

@@ -1,5 +1,9 @@
 """Replaces processes that have died, and has all slices serve the view with the new ones. `recovery.py` has the
-phases."""
+phases.
+
+Failover: a dead matcher whose key groups all have an intact holder in another copy is not waited for. It is taken out
+of the view, the recovery ends without a new process or a rebuilt index, and `repairs.py` restores the grid afterwards.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +14,15 @@ from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.questions import Questions
 from cluster.coordinator.records import State
 from cluster.coordinator.recovery import Recovery, RecoveryPhase
+from cluster.coordinator.repairs import Repairs
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests, sizes_of
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.messages import CONNECTION_POINT, Epoch, Installed, Kill, Peer, Rebuilt, Resume, Send, Stop
+from cluster.coordinator.target import COPIES
+from cluster.messages import CONNECTION_POINT, MATCHER, Epoch, Installed, Kill, Peer, Rebuilt, Resume, Send, Stop
 from cluster.view import View
+from cluster.view.assignment import fail_over
 
 RECOVERIES_SHOWN = 20
 
@@ -38,6 +45,7 @@ class Recoveries:
         leavers: Leavers,
         steps: Steps,
         scaling: ScaleRequests,
+        repairs: Repairs,
     ) -> None:
         self._shared = shared
         self._writes = config.output.path is not None
@@ -46,6 +54,7 @@ class Recoveries:
         self._leavers = leavers
         self._steps = steps
         self._scaling = scaling
+        self._repairs = repairs
         self.recoveries: list[dict[str, object]] = []
         self.recovered = 0
         self._configured = sizes_of(config)
@@ -60,7 +69,6 @@ class Recoveries:
         A recovery that is under way begins anew with them.
         """
         shared = self._shared
-        view = shared.in_force
         recovery = shared.recovery
         if recovery is None:
             recovery = shared.recovery = Recovery(shared.now_ms, self.buried(), self._writes)
@@ -68,17 +76,36 @@ class Recoveries:
         for peer in [peer for peer in sorted(shared.records) if not shared.in_view(peer)]:
             self._roster.dismiss(peer)
         recovery.died({peer: shared.records[peer].incarnation for peer in dead})
+        self._fail_over(dead, recovery)
         # On disk before anybody is told: after a crash the coordinator must not take these processes for alive.
         shared.memory.replaced = [(*peer, incarnation) for peer, incarnation in sorted(recovery.replaced.items())]
         shared.remember()
         for peer in dead:
             self._bury(peer)
         shared.memory.leaving = [member for member in shared.memory.leaving if member.peer not in dead]
-        again = [peer for peer in dead if view.member(peer) is not None]
+        again = [peer for peer in dead if shared.in_force.member(peer) is not None]
         for peer in set(dead) - set(again):
             del shared.records[peer]
         self._roster.spawn(again)
         self.connect()
+
+    def _fail_over(self, dead: Sequence[Peer], recovery: Recovery) -> None:
+        """Take those dead matchers out of the view for which other copies can stand in; they count as leaving.
+
+        The view keeps its epoch here. No slice hears of it before `connect` has given it a new one.
+        """
+        shared = self._shared
+        view = shared.in_force
+        died = [peer.slot for peer in view.peers(MATCHER) if peer in dead]
+        empty = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]
+        owners, slots = fail_over(view.owners, died, empty)
+        if not slots:
+            return
+        dropped = [member for member in view.members if member.layer == MATCHER and member.slot in slots]
+        shared.view = View(view.epoch, tuple(member for member in view.members if member not in dropped), owners)
+        shared.memory.view = shared.view.install()
+        shared.memory.leaving = [*shared.memory.leaving, *dropped]
+        shared.memory.repair = shared.memory.repair or shared.memory.target.shape
 
     def _bury(self, peer: Peer) -> None:
         """Kill the slice's process, and have all others end their lanes to it."""
@@ -150,9 +177,10 @@ class Recoveries:
             [slot for slot in connection_points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
         )
         self._leavers.see_off()
-        if self._configured != shared.memory.configured:
+        if self._configured != {COPIES: 1} | shared.memory.configured:  # older data directories name no copies
             self._scaling.scale_as_configured(self._configured)
         self._steps.go_on()
+        self._repairs.go_on()
 
     def watch(self) -> None:
         """Give up processes that take too long to start, and start those again whose pause is over."""

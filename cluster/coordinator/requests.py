@@ -106,7 +106,9 @@ class OperatorRequests:
                 continue
             hits_per_s += hits
             reported[peer.slot] = (record.measured.busiest, hits)
-        return busiest_document(ranked(reported), hits_per_s, self._shared.sessions.names(), top, missing)
+        view = self._shared.view
+        copies = [] if view is None else [view.copies[index].matchers for index in view.serving]
+        return busiest_document(ranked(reported, copies), hits_per_s, self._shared.sessions.names(), top, missing)
 
     def _unreachable(self, peer: Peer) -> str | None:
         """Return why a connection point cannot be asked; None if it can."""

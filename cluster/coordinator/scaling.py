@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
@@ -9,17 +10,16 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.coordinator.target import PLURALS, Slots, TargetError, slots_of, wanted_slots
+from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target
 from cluster.coordinator.waves import Waves
-from cluster.messages import ACCESS_POINT, DATA_LAYERS, MATCHER, Peer
+from cluster.messages import ACCESS_POINT, DATA_LAYERS, Peer
 from cluster.view import KEY_GROUPS
-from cluster.view.assignment import fewest_moves, reassign
-from cluster.wire.columns import u16
+from cluster.view.assignment import arrange, group_moves, moved_groups
 
 
 def sizes_of(config: Config) -> dict[str, int]:
     """Return how many slices of each layer the configuration asks for, named as in `scale`."""
-    return {plural: getattr(config.layers, plural) for plural in PLURALS}
+    return {name: getattr(config.layers, name) for name in (*PLURALS, COPIES)}
 
 
 class ScaleRequests:
@@ -41,11 +41,14 @@ class ScaleRequests:
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
         if lost:
             raise TargetError(f"lost: {', '.join(lost)}; the cluster can change its size when they are back")
-        minimum = fewest_moves(shared.in_force.owners, wanted[MATCHER])
+        owners = shared.in_force.owners
+        minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
+        if shared.memory.repair is not None:
+            shared.memory.repair = wanted.shape
         operation = self._operations.begin(wanted, strategy, minimum)
         self._waves.begin()
         self._steps.go_on()
-        return {"operation": operation.number, "wanted": wanted}
+        return {"operation": operation.number, "wanted": wanted.slots}
 
     def scale_as_configured(self, sizes: dict[str, int]) -> None:
         """Begin an operation to the sizes of the configuration, which have changed since the cluster was last started.
@@ -58,29 +61,27 @@ class ScaleRequests:
             self.scale(dict(sizes))
         except TargetError as error:
             asked = ", ".join(f"{name}={count}" for name, count in sizes.items())
-            self._operations.begin(memory.wanted, memory.strategy, 0)
+            self._operations.begin(memory.target, memory.strategy, 0)
             self._operations.end("aborted", f"the configuration asks for {asked}: {error}")
 
     def plan(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return what `scale` would do with these arguments, without doing it."""
-        wanted, strategy = self._target(arguments)
+        target, strategy = self._target(arguments)
         view = self._shared.in_force
-        owners = reassign(view.owners, wanted[MATCHER])
-        present = slots_of(view)
-        moves: dict[str, int] = {}
-        for before, after in zip(view.owners_list, u16(owners).tolist(), strict=True):
-            if before != after:
-                name = f"{before} -> {after}"
-                moves[name] = moves.get(name, 0) + 1
-        moved = sum(moves.values())
+        owners = arrange(view.owners, target.grid)
+        present, wanted = slots_of(view), target.slots
+        moves = Counter(f"{move.source} -> {move.target}" for move in group_moves(view.owners, owners))
+        moved = len(moved_groups(view.owners, owners))
         return {
             "wanted": wanted,
+            "copies": len(target.grid),
+            "former_copies": len(view.serving),
             "start": {layer: sorted(set(wanted[layer]) - set(present[layer])) for layer in DATA_LAYERS},
             "stop": {layer: sorted(set(present[layer]) - set(wanted[layer])) for layer in DATA_LAYERS},
             "groups_moved": moved,
-            "groups_minimum": fewest_moves(view.owners, wanted[MATCHER]),
-            "moves": moves,
-            "bytes_moved_about": self._waves.subscription_bytes() * moved // KEY_GROUPS,
+            "groups_minimum": moved,
+            "moves": dict(moves),
+            "bytes_moved_about": self._waves.subscription_bytes() * moves.total() // KEY_GROUPS,
             "strategy": strategy,
             "view_changes_about": max(-(-moved // self._waves.groups(strategy)), 1),
         }
@@ -90,6 +91,7 @@ class ScaleRequests:
         operation = self._operations.present
         if operation is None or not self._operations.running:
             raise TargetError("there is nothing to abort: no operation is running")
+        self._shared.memory.repair = None
         transition = self._shared.transition
         if transition is not None and transition.decided:
             # This step is decided and goes on to its end; it is the last one.
@@ -98,7 +100,7 @@ class ScaleRequests:
             self._steps.give_up("by the operator")
         return {"operation": operation.number, "state": "aborted"}
 
-    def _target(self, arguments: dict[str, Any]) -> tuple[Slots, str]:
+    def _target(self, arguments: dict[str, Any]) -> tuple[Target, str]:
         shared = self._shared
         if shared.state is not State.SERVING or shared.view is None:
             raise TargetError(
@@ -114,8 +116,10 @@ class ScaleRequests:
         replaced = arguments.get("replace") or []
         if not counts and not replaced:
             raise TargetError("the request names no layer; expected for example matchers=3")
-        wanted = wanted_slots(shared.memory.wanted, counts, replaced, self._taken_slots())
-        if strategy == "stop_swap" and wanted[ACCESS_POINT] != list(shared.view.access_points):
+        if shared.memory.repair is not None:
+            counts = dict(zip(("matchers", COPIES), shared.memory.repair, strict=True)) | counts
+        wanted = wanted_target(shared.memory.target, counts, replaced, self._taken_slots())
+        if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Parked changes of one client could be let go by two access points, in any order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
         return wanted, strategy

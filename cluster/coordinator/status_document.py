@@ -12,7 +12,7 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
-from cluster.messages import Peer
+from cluster.messages import MATCHER, Peer
 from cluster.metrics.aggregates import of_cluster, of_slices
 
 
@@ -43,11 +43,12 @@ class StatusDocument:
             if peer in measures and shared.records[peer].join is not None:
                 row["measures"] = measures[peer]
             members.append(row)
-        recovery, operation = shared.recovery, self._operations.present
+        view, recovery, operation = shared.view, shared.recovery, self._operations.present
         document: dict[str, object] = {
             "name": self._name,
             "state": shared.state.value if recovery is None else "recovering",
-            "epoch": None if shared.view is None else shared.view.epoch,
+            "epoch": None if view is None else view.epoch,
+            "matcher_grid": None if view is None else {"partitions": len(view.partitions), "copies": len(view.serving)},
             "lost": sum(row["state"] == "lost" for row in members),
             "sessions": len(shared.sessions),
             "durable_sessions": shared.sessions.durable,
@@ -65,6 +66,8 @@ class StatusDocument:
 
     def _row(self, peer: Peer, record: SliceRecord) -> dict[str, object]:
         row: dict[str, object] = {"layer": peer.layer, "slot": peer.slot, "state": self._state(peer, record)}
+        if peer.layer == MATCHER and self._shared.view is not None:
+            row["partition"] = self._shared.view.partition_of(peer.slot)
         if record.join is not None:
             row |= {
                 "pid": record.join.pid,

@@ -16,12 +16,12 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
-from cluster.coordinator.target import next_view, slots_of
+from cluster.coordinator.target import next_view, target_of
 from cluster.coordinator.transition import Transition, TransitionPhase
 from cluster.coordinator.waves import Waves
-from cluster.messages import MATCHER, Epoch, Failed, Peer
+from cluster.messages import Epoch, Failed, Peer
 from cluster.view import View
-from cluster.view.assignment import reassign
+from cluster.view.assignment import arrange
 
 
 class Steps:
@@ -63,7 +63,7 @@ class Steps:
         if not self._newcomers.ready(newcomers):
             return
         leavers = sorted(present - wanted)
-        owners = reassign(shared.view.owners, shared.memory.wanted[MATCHER])
+        owners = arrange(shared.view.owners, shared.memory.target.grid)
         if not newcomers and not leavers and owners == shared.view.owners:
             self._operations.end("done")
             return
@@ -79,7 +79,7 @@ class Steps:
         view = next_view(
             before,
             shared.memory.epoch + 1,
-            shared.memory.wanted,
+            shared.memory.target,
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             full,
@@ -234,7 +234,7 @@ class Steps:
         shared = self._shared
         transition = shared.transition
         view = shared.in_force if transition is None or not transition.decided else transition.after
-        shared.memory.wanted = slots_of(view)
+        shared.memory.want(target_of(view))
         self._newcomers.deadline_ms = None
         shared.remember()
 

@@ -6,18 +6,19 @@ of them has all newcomers, so that later ones change nothing but owners; the las
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Collection, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
+from typing import NamedTuple
 
 import numpy as np
 
+from cluster.config.sections import MAX_COPIES, MAX_SLOTS
 from cluster.errors import KittiwakeError
-from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Epoch, Member, Peer
-from cluster.view import View
-from cluster.view.assignment import moved_groups
-from cluster.wire.columns import u16
-
-MAX_SLOTS = 2047
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER, Epoch, Member, Peer
+from cluster.view import View, tables_of
+from cluster.view.assignment import Grid, starting_tables
+from cluster.wire.columns import Column
 
 Slots = dict[str, list[int]]
 """Per layer the slots that are wanted, ascending."""
@@ -28,10 +29,25 @@ PLURALS = {
     "matchers": "matcher",
     "exit_points": "exit_point",
 }
+COPIES = "matcher_copies"
+"""The name of the number of copies, in requests and in the configuration."""
 
 
 class TargetError(KittiwakeError):
     """An operator's request cannot be done; the text says why."""
+
+
+class Target(NamedTuple):
+    """The slots that the cluster is to have."""
+
+    slots: Slots
+    grid: Grid
+    """The matchers among them, by copy."""
+
+    @property
+    def shape(self) -> tuple[int, int]:
+        """The number of partitions and the number of copies."""
+        return len(self.grid[0]), len(self.grid)
 
 
 def slots_of(view: View) -> Slots:
@@ -39,24 +55,48 @@ def slots_of(view: View) -> Slots:
     return {layer: list(view.slots(layer)) for layer in DATA_LAYERS}
 
 
-def wanted_slots(
-    present: Slots, counts: Mapping[str, object], replaced: Sequence[Sequence[object]], taken: Collection[Peer]
-) -> Slots:
+def target_of(view: View) -> Target:
+    """Return the target that keeps all slices of the view. After an abort its copies may differ in size."""
+    grid: Grid = []
+    unplaced = set(view.matchers)
+    for copy in (*(view.copies[index] for index in view.serving), *view.copies):
+        if own := sorted(unplaced.intersection(copy.matchers)):
+            grid.append(own)
+            unplaced.difference_update(own)
+    for slot in sorted(unplaced):
+        insort(min(grid, key=len), slot)
+    return Target(slots_of(view), grid)
+
+
+def wanted_target(
+    present: Target, counts: Mapping[str, object], replaced: Sequence[Sequence[object]], taken: Collection[Peer]
+) -> Target:
     """Return the target of a request: counts by layer (`matchers: 3`), and slices to be replaced (`[matcher, 2]`).
 
-    Growing takes the lowest free slots, shrinking the highest ones away; `taken` are not free, though not in `present`.
+    `matchers` counts the partitions, that is the matchers of each copy, and `matcher_copies` the copies. Growing takes
+    the lowest free slots, shrinking the highest ones away; `taken` are not free, though not in `present`.
+
     Raises: TargetError.
     """
-    wanted = {layer: list(slots) for layer, slots in present.items()}
+    sizes = {name: len(present.slots[layer]) for name, layer in PLURALS.items()}
+    sizes["matchers"], sizes[COPIES] = present.shape
     for name, count in counts.items():
-        if name not in PLURALS:
-            raise TargetError(f"unknown layer {name!r}; expected one of {', '.join(PLURALS)}")
-        if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= MAX_SLOTS:
-            raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {MAX_SLOTS}")
-        slots = wanted[PLURALS[name]]
-        del slots[count:]
-        slots += _free(PLURALS[name], wanted, present, taken, count - len(slots))
-        slots.sort()
+        if name not in sizes:
+            raise TargetError(f"unknown layer {name!r}; expected one of {', '.join(sizes)}")
+        most = MAX_COPIES if name == COPIES else MAX_SLOTS
+        if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= most:
+            raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {most}")
+        sizes[name] = count
+    if sizes["matchers"] * sizes[COPIES] > MAX_SLOTS:
+        raise TargetError(f"{sizes[COPIES]} copies of {sizes['matchers']} matchers are more than {MAX_SLOTS} processes")
+    # Each layer is resized as a grid; all but the matchers have a single row.
+    grids = {layer: [list(slots)] for layer, slots in present.slots.items()}
+    grids[MATCHER] = [list(present.grid[index]) if index < len(present.grid) else [] for index in range(sizes[COPIES])]
+    held = {*taken, *(Peer(layer, slot) for layer, slots in present.slots.items() for slot in slots)}
+    for name, layer in PLURALS.items():
+        for slots in grids[layer]:
+            del slots[sizes[name] :]
+            slots += _take_free(layer, held, sizes[name] - len(slots))
     if not isinstance(replaced, list | tuple):
         raise TargetError(f"replace is {replaced!r}; expected a list of [layer, slot]")
     for entry in replaced:
@@ -65,32 +105,30 @@ def wanted_slots(
         layer, slot = entry
         if layer not in DATA_LAYERS:
             raise TargetError(f"unknown layer {layer!r}; expected one of {', '.join(DATA_LAYERS)}")
-        if slot not in wanted[str(layer)]:
-            known = ", ".join(map(str, wanted[str(layer)]))
+        row = next((slots for slots in grids[layer] if slot in slots), None)
+        if row is None:
+            known = ", ".join(map(str, sorted(chain(*grids[layer]))))
             raise TargetError(f"{layer} {slot} is not in the cluster; its slots are {known}")
-        slots = wanted[str(layer)]
-        slots += _free(str(layer), wanted, present, taken, 1)
-        slots.remove(int(str(slot)))
-        slots.sort()
-    return wanted
+        row.remove(slot)
+        row += _take_free(layer, held, 1)
+    return Target({layer: sorted(chain(*grid)) for layer, grid in grids.items()}, [*map(sorted, grids[MATCHER])])
 
 
-def _free(layer: str, wanted: Slots, present: Slots, taken: Collection[Peer], count: int) -> list[int]:
-    """Return so many of the lowest free slots. Raises: TargetError if there are fewer."""
-    held = {*wanted[layer], *present[layer]}
-    free = (slot for slot in range(MAX_SLOTS + 1) if slot not in held and Peer(layer, slot) not in taken)
-    found = list(islice(free, count))
+def _take_free(layer: str, held: set[Peer], count: int) -> list[int]:
+    """Return so many of the lowest free slots, and add them to `held`. Raises: TargetError if there are fewer."""
+    found = list(islice((slot for slot in range(MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
     if len(found) < count:
         raise TargetError(
             f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; try again when the slices that leave have ended"
         )
+    held.update(Peer(layer, slot) for slot in found)
     return found
 
 
 def next_view(
     view: View,
     epoch: int,
-    wanted: Slots,
+    wanted: Target,
     owners: bytes,
     newcomers: Sequence[Member],
     full: Collection[int],
@@ -101,27 +139,27 @@ def next_view(
     owners:    where the key groups are to be in the end.
     newcomers: members for the wanted slots that the view does not have.
     full:      slots of connection points that still have clients; they stay.
-    groups:    how many key groups may move.
+    groups:    how many key groups may move. Each of them moves in all copies at once.
     """
-    moves = moved_groups(view.owners, owners)
-    chosen = _spread(moves, view.owners, owners)[:groups]
-    now = u16(view.owners).copy()
-    now[chosen] = u16(owners)[chosen]
-    last = len(chosen) == len(moves)
+    now, final = starting_tables(view.owners, wanted.grid), tables_of(owners)
+    moves = _spread(now, final)
+    now[:, moves[:groups]] = final[:, moves[:groups]]
     members = [*view.members, *newcomers]
-    if last:
-        stay = {Peer(layer, slot) for layer, slots in wanted.items() for slot in slots}
+    if len(moves) <= groups:
+        stay = {Peer(layer, slot) for layer, slots in wanted.slots.items() for slot in slots}
         stay |= {Peer(CONNECTION_POINT, slot) for slot in full}
         members = [member for member in members if member.peer in stay]
-    if not chosen and {member.peer for member in members} == {member.peer for member in view.members}:
+    if now.tobytes() == view.owners and set(members) == set(view.members):
         return None
     return View(Epoch(epoch), tuple(sorted(members, key=lambda member: member.peer)), now.tobytes())
 
 
-def _spread(moves: list[int], before: bytes, after: bytes) -> list[int]:
-    """Order the moves so that any few of them burden all sources and targets alike."""
-    groups = np.array(moves, np.int64)
-    ways = u16(before)[groups].astype(np.int64) << 16 | u16(after)[groups]
+def _spread(before: Column, after: Column) -> list[int]:
+    """Return the key groups whose owners differ, ordered so that any few burden all sources and targets alike."""
+    differs = before != after
+    groups = np.flatnonzero(differs.any(axis=0))
+    copies = differs.argmax(axis=0)[groups]
+    ways = before[copies, groups].astype(np.int64) << 16 | after[copies, groups]
     _, first, lot, sizes = np.unique(ways, return_index=True, return_inverse=True, return_counts=True)
     by_lot = np.argsort(lot, kind="stable")
     place = np.empty(len(groups), np.int64)

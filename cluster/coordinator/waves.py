@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.transition import Transition, TransitionPhase
-from cluster.messages import MATCHER, Peer
 from cluster.view import KEY_GROUPS
 
 SMALLEST_WAVE = 8
@@ -49,7 +48,7 @@ class Waves:
         return max(min(self._groups, by_bytes), 1)
 
     def subscription_bytes(self) -> int:
-        """Return the bytes of all subscriptions, by the matchers' last heartbeats."""
-        records = self._shared.records
-        slots = self._shared.in_force.matchers
-        return sum(records[Peer(MATCHER, slot)].counters.get("subscription_bytes", 0) for slot in slots)
+        """Return the bytes of one copy of all subscriptions, by the matchers' last heartbeats."""
+        view = self._shared.in_force
+        peers = view.copies[view.serving[0]].peers
+        return sum(self._shared.records[peer].counters.get("subscription_bytes", 0) for peer in peers)

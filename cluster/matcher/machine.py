@@ -9,9 +9,9 @@ matchers that a batch visits sends the bytes of all that is well-formed.
 A publication's attributes are decoded here and nowhere else, so this is also where a malformed one is found; every
 matcher finds the same, and the exit point tells the publisher.
 
-A view change: there is one index for both epochs. A subscription is valid in an epoch if this matcher owns its key
-group in that epoch's view, so its validity interval need not be stored: while the index holds groups of which
-that is not always true, hits are filtered by the owner of their group in the batch's epoch, and otherwise not at all.
+A view change: there is one index for both epochs. A subscription is valid for a batch if this matcher owns its key
+group in the batch's epoch and copy, so its validity interval need not be stored: while the index holds groups of which
+that is not always true, hits are filtered by the owner of their group, and otherwise not at all.
 
     Prepare     groups may come and go (`transfer.py`)       -> Ready
     Switch      from every access point: the former epoch has been answered -> EpochDone
@@ -23,12 +23,13 @@ on during later view changes. Meanwhile they give no hits and are not copied, an
 subscription takes their place. If their key group comes back to this matcher they must be gone first: they are removed
 at once, and until then this matcher is not Ready. All others are removed with the ticks.
 
-Recover: batches and changes of earlier epochs are ignored. Subscriptions that other matchers own become leftovers, and
-so do those of connection points that have died, unless the next incarnations open them again.
+Recover: batches and changes of earlier epochs are ignored. Subscriptions of key groups that it does not hold become
+leftovers, and so do those of connection points that have died, unless the next incarnations open them again.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -197,9 +198,7 @@ class Matcher:
             if self._owns(group, message.epoch):
                 self._apply(change, group)
                 if self._transfer is not None:
-                    sent_on = self._transfer.changed(access_point.slot, change, group)
-                    if sent_on is not None:
-                        self._out.append(sent_on)
+                    self._out += self._transfer.changed(access_point.slot, change, group)
         self.counters["changes"] += len(message.changes)
         answer: Message = Applied(message.connection_point, [change.change for change in message.changes])
         self._out.append(Send(access_point, answer))
@@ -211,10 +210,10 @@ class Matcher:
         comes back now, other changes may have followed that one, of which this matcher was not told.
         """
         assert self._view is not None, "a subscription before a view"
-        return self._view.owner_of_group(group) == self._slot or (
+        return self._slot in self._view.group_holders[group] or (
             self._transfer is not None
             and epoch >= self._view.epoch
-            and self._transfer.after.owner_of_group(group) == self._slot
+            and self._slot in self._transfer.after.group_holders[group]
         )
 
     def _apply(self, change: SubscriptionChange, group: int) -> None:
@@ -306,7 +305,7 @@ class Matcher:
         if transfer is not None and transfer.after.epoch == epoch:
             self._view = transfer.after
             stays = self._slot in self._view.matchers
-            self._forget_next(transfer.targets if stays else {})
+            self._forget_next(transfer.lost if stays else ())
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._view is not None and self._slot not in self._view.matchers:
             self._out.append(Flush())
@@ -317,7 +316,7 @@ class Matcher:
             self._forget_next(transfer.sources)
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
-    def _forget_next(self, foreign: dict[int, int]) -> None:
+    def _forget_next(self, foreign: Iterable[int]) -> None:
         """End the view change. foreign: key groups that are not this matcher's, whose subscriptions become
         leftovers."""
         assert self._transfer is not None, "no next view"
@@ -337,33 +336,38 @@ class Matcher:
         self._removed.clear()
         self._unswitched = set()
         dead = {slot for layer, slot in message.replaced if layer == CONNECTION_POINT}
-        for group, owner in enumerate(view.owners_list):
-            held = self.table.group(group)
-            if owner == self._slot:
-                held = [one for one in held if slot_of(one >> SUBSCRIPTION_BITS) in dead]
-            self._leftovers.add(group, held)
+        for group, holders in enumerate(view.group_holders):
+            if self._slot not in holders:
+                self._leftovers.add(group, self.table.group(group))
+            elif dead:
+                held = self.table.group(group)
+                self._leftovers.add(group, [one for one in held if slot_of(one >> SUBSCRIPTION_BITS) in dead])
         self._look_out()
         if self._slot not in view.matchers:
             self._out.append(Flush())
 
     # Publications ------------------------------------------------------------------------------------------------
 
-    def _only_mine(self, epoch: int, hits: Hits) -> Hits:
-        """Return the hits of subscriptions that this matcher owns in the epoch; the index may hold others as well."""
+    def _only_mine(self, epoch: int, copy: int, hits: Hits) -> Hits:
+        """Return the hits of subscriptions that this matcher owns in the epoch and copy; the index may hold others."""
         assert self._view is not None, "a publication before a view"
         view = self._view
         if epoch != view.epoch:
             assert self._transfer is not None, f"{self._peer} serves epoch {view.epoch}, a batch is of {epoch}"
             view = self._transfer.after
             assert epoch == view.epoch, f"{self._peer} serves {self._view.epoch} and {view.epoch}, not {epoch}"
-        if not self._leftovers and (self._transfer is None or not self._transfer.mixes):
-            return hits
-        return hits.owned(view.owners, self._slot)
+        if (
+            self._leftovers
+            or (self._transfer is not None and self._transfer.mixes)
+            or view.holds_more(self._slot, copy)
+        ):
+            return hits.owned(view.copies[copy].owners, self._slot)
+        return hits
 
     def _match(self, access_point: Peer, batch: Batch) -> list[Instruction]:
         batch_room, hits_room, _ = self._rooms
         publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_room)
-        hits = self._only_mine(batch.epoch, self.index.match(publications, hits_room))
+        hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_room))
         self.busiest.sample(hits.ids())
         self.recent_attributes.sample(batch.lengths, batch.payload)
         counters = self.counters

@@ -1,10 +1,10 @@
 """Which attributes recent publications have, and of which types, from a sample.
 
 With it a client is told that its filter cannot match anything that is published, for example because of a misspelt
-name. Every matcher sees every publication, so one of them can answer for the cluster. The first ALL publications are
-counted, and after that, or of a larger batch, at most PER_BATCH of each batch: all of them at low rates, some hundred a
-second at high ones, at about two microseconds each. The memory is bounded (`language/fitting.py`), and covers the last
-HALF to twice HALF of those counted.
+name. The matchers of a copy see the same publications, so one matcher of each copy is asked. The first ALL publications
+are counted, and after that, or of a larger batch, at most PER_BATCH of each batch: all of them at low rates, some
+hundred a second at high ones, at about two microseconds each. The memory is bounded (`language/fitting.py`), and covers
+the last HALF to twice HALF of those counted.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ after it. Behind a Mark the access point itself sends changes to both owners. So
 and GroupsEnd says how much it was. Copies, late changes and changes from access points may reach the new owner in
 any order; the newer change of a subscription wins, and removals are remembered until Retire or Abort.
 
+A new copy of the matchers is filled in the same way. The only differences are that the source keeps its groups, and
+that one group may go to several targets.
+
 Nothing here takes long: `step` works for STEP_US at a time, by the costs below, and the matcher answers publications
 between two steps. After each it rests for as long, so that others have their part of the cores. A source has at most
 WINDOW_ENTRIES on their way to one target.
@@ -39,7 +42,7 @@ from cluster.messages import (
     SubscriptionChange,
 )
 from cluster.view import View, key_groups
-from cluster.view.assignment import moved_groups
+from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 2000
@@ -143,23 +146,23 @@ class GroupTransfer:
         self._said = False
         self._departures: dict[int, OutgoingGroups] = {}
         self._arrivals: dict[int, IncomingGroups] = {}
-        self.targets: dict[int, int] = {}  # group that leaves -> its new owner
-        self.sources: dict[int, int] = {}  # group that comes -> its present owner
+        self.targets: dict[int, list[int]] = {}  # group that is sent from here -> its new holders
+        self.sources: dict[int, int] = {}  # group that comes -> the matcher that sends it
+        self.lost = [group for group in view.groups_of(slot) if slot not in after.group_holders[group]]
         self.entries = self.bytes = 0  # taken
         self.sent_on = 0  # changes that belong to the snapshot and came after it had begun
-        for group in moved_groups(view.owners, after.owners):
-            now, then = view.owner_of_group(group), after.owner_of_group(group)
-            if now == slot:
-                self.targets[group] = then
-                self._departures.setdefault(then, OutgoingGroups()).groups.append(group)
-            elif then == slot:
-                self.sources[group] = now
-                self._arrivals.setdefault(now, IncomingGroups())
+        for group, source, target in group_moves(view.owners, after.owners):
+            if source == slot:
+                self.targets.setdefault(group, []).append(target)
+                self._departures.setdefault(target, OutgoingGroups()).groups.append(group)
+            elif target == slot:
+                self.sources[group] = source
+                self._arrivals.setdefault(source, IncomingGroups())
 
     @property
     def mixes(self) -> bool:
         """Whether the index may hold subscriptions that are this matcher's in one of the two views only."""
-        return bool(self.targets or self.sources)
+        return bool(self.lost or self.sources)
 
     # What comes --------------------------------------------------------------------------------------------------
 
@@ -168,18 +171,16 @@ class GroupTransfer:
         self._begun = True
         self._unmarked.discard(access_point)
 
-    def changed(self, access_point: int, change: SubscriptionChange, group: int) -> Instruction | None:
-        """Return the message that sends a change on to the next owner, None if the next owner gets it another way.
+    def changed(self, access_point: int, change: SubscriptionChange, group: int) -> list[Instruction]:
+        """Return the messages that forward a change to the group's new holders; none if they get it another way.
 
         That is so before the copy has begun, and behind the access point's Mark.
         """
         if not self._begun or access_point not in self._unmarked:
-            return None
-        target = self.targets.get(group)
-        if target is None:
-            return None
-        self.sent_on += 1
-        return self._send(target, [change])
+            return []
+        targets = self.targets.get(group, ())
+        self.sent_on += bool(targets)
+        return [self._send(target, [change]) for target in targets]
 
     def arrived(self, source: int, message: GroupCopy) -> None:
         """Keep entries that have come; `step` applies them."""

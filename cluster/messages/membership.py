@@ -42,7 +42,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Install(Message, frozen=True, array_like=True, tag=21, gc=False):
-    """C -> every role: the view to serve. `owners`: uint16 per key group, the matcher slot that owns it."""
+    """C -> every role: the view to serve. `owners`: for each copy and key group, the slot that owns it; uint16."""
 
     epoch: int
     members: list[Member]

@@ -50,12 +50,13 @@ class Publications(Message, frozen=True, array_like=True, tag=1, gc=False):
     payload: bytes
 
 
-class Batch(Message, frozen=True, array_like=True, tag=2, gc=False):
+class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc=False):
     """AP -> every matcher in `expect`, one encoding for all. Never cut or merged on its way.
 
     sequence:        of the first publication, dense per access point and incarnation.
     exit_points:     per run, the slot that joins the answers.
     exit_sequences:  per run, the sequence of its first publication, dense per (access point incarnation, exit point).
+    copy:            which copy of the matchers answers, as an index into `View.copies`.
     """
 
     epoch: int
@@ -66,6 +67,7 @@ class Batch(Message, frozen=True, array_like=True, tag=2, gc=False):
     exit_sequences: list[int]
     lengths: bytes
     payload: bytes
+    copy: int = 0
 
 
 class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, gc=False):

@@ -1,4 +1,4 @@
-"""A recovery: a process has died, and another incarnation of its slot has joined.
+"""A recovery: a process has died, and another incarnation of its slot has joined, or a copy stands in for it.
 
 Everything on its way between the layers is dropped and sent again by the connection points. They keep publications
 until they are acknowledged, the subscriptions of their sessions, and the last sequence of each publisher that they have
@@ -21,7 +21,8 @@ from cluster.messages.membership import Member
 class Recover(Message, frozen=True, array_like=True, tag=70, gc=False):
     """C -> every role: drop everything of earlier epochs, and serve this view.
 
-    replaced: (layer, slot) of the slices that have died and are played by other processes in this view.
+    replaced: (layer, slot) of the slices that have died. Other processes play them in this view, except for matchers
+              that a failover has taken out of it.
     """
 
     epoch: int

@@ -13,7 +13,7 @@ subscriptions that share a bound.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
@@ -68,23 +68,35 @@ class Busiest:
 
 
 class BusySubscription(NamedTuple):
-    """A subscription and how many hits it gets. matcher: the slot of its owner."""
+    """A subscription and how many hits it gets. matcher: the slot of one of its holders."""
 
     subscription: int
     matcher: int
     hits_per_s: float
 
 
-def ranked(reported: Mapping[int, tuple[list[tuple[int, int]], float]]) -> list[BusySubscription]:
-    """Join what matchers report: by slot the busiest, and the matcher's hits per second. The busiest first."""
-    rows = [
-        BusySubscription(subscription, slot, hits_per_s * share / MILLION)
-        for slot, (top, hits_per_s) in reported.items()
-        for subscription, share in top
-    ]
-    # A subscription that has moved stays in its former matcher's sample for a while; it is listed once.
-    busiest = {row.subscription: row for row in sorted(rows, key=lambda row: row.hits_per_s)}
-    return sorted(busiest.values(), key=lambda row: (-row.hits_per_s, row.subscription))
+def ranked(
+    reported: Mapping[int, tuple[list[tuple[int, int]], float]], copies: Iterable[Collection[int]]
+) -> list[BusySubscription]:
+    """Join what the matchers report; the busiest subscription first.
+
+    Args:
+        reported: By slot, the matcher's busiest subscriptions and its hits per second.
+        copies: The slots of each copy. Copies see different publications, so their hits are added.
+    """
+    total: dict[int, BusySubscription] = {}
+    for slots in copies:
+        rows = [
+            BusySubscription(subscription, slot, hits_per_s * share / MILLION)
+            for slot, (top, hits_per_s) in reported.items()
+            if slot in slots
+            for subscription, share in top
+        ]
+        # A subscription that has moved stays in its former matcher's sample for a while; it is counted once.
+        for row in {row.subscription: row for row in sorted(rows, key=lambda row: row.hits_per_s)}.values():
+            known = total.get(row.subscription, row._replace(hits_per_s=0.0))
+            total[row.subscription] = known._replace(hits_per_s=known.hits_per_s + row.hits_per_s)
+    return sorted(total.values(), key=lambda row: (-row.hits_per_s, row.subscription))
 
 
 def document(

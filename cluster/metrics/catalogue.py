@@ -433,6 +433,8 @@ STATE = (
 
 CLUSTER = (
     _gauge("slices", COORDINATOR, "Slices in the view, by layer.", _of_layers("slices"), labels=("layer",)),
+    _gauge("matcher_partitions", COORDINATOR, "Matchers that share the subscriptions within one copy."),
+    _gauge("matcher_copies", COORDINATOR, "Complete sets of matchers that share the publications."),
     _gauge(
         "slices_wanted",
         COORDINATOR,

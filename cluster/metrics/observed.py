@@ -31,6 +31,7 @@ class Observed:
                   recovery is under way.
     slices:       of the view.
     last_done:    number and duration in ms of the last operation that was carried out; None if there was none.
+    partitions:   for each partition of the matchers, the slots of its serving copies; empty stands for one copy each.
     """
 
     now_ms: int
@@ -39,6 +40,7 @@ class Observed:
     changing: bool
     slices: Mapping[Peer, Slice]
     last_done: tuple[int, int] | None = None
+    partitions: tuple[tuple[int, ...], ...] = ()
 
 
 def _histograms() -> dict[str, Histogram]:

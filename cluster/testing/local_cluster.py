@@ -64,6 +64,7 @@ class LocalCluster:
         access_points: int = 1,
         matchers: int = 1,
         exit_points: int = 1,
+        matcher_copies: int = 1,
         config: Config | None = None,
         users: LocalUsers | None = None,
     ) -> None:
@@ -74,6 +75,7 @@ class LocalCluster:
                 access_points=access_points,
                 matchers=matchers,
                 exit_points=exit_points,
+                matcher_copies=matcher_copies,
             )
         )
         self._sockets: dict[tuple[Peer, int], _Transport] = {}

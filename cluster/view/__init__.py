@@ -1,7 +1,7 @@
-"""A view is the numbered set of slices on which all agree, with the owner of each key group. In reading order:
+"""A view is the numbered set of slices on which all agree, with the holders of each key group. In reading order:
 
-view          the view, and the key group of a subscription
-assignment    which matcher gets which key groups when matchers come and go
+view          the view, the grid of matchers, and the key group of a subscription
+assignment    which matcher gets which key groups when matchers come, go or die
 routing       which access point, exit point and matcher a message goes to
 """
 
@@ -14,6 +14,7 @@ from cluster.view.view import (
     first_view,
     key_group,
     key_groups,
+    tables_of,
     view_of,
 )
 
@@ -24,5 +25,6 @@ __all__ = [
     "first_view",
     "key_group",
     "key_groups",
+    "tables_of",
     "view_of",
 ]

@@ -1,46 +1,61 @@
-"""Which matcher owns which key group: as even as can be, with as few groups moved as that takes."""
+"""Which matcher owns which key group: as even as can be, with as few groups moved as that takes.
+
+All copies are partitioned alike, so that a dead matcher has an exact counterpart in every other copy. The arguments
+`before`, `after` and `owners` are tables as in `View.owners`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 
-from cluster.view.view import KEY_GROUPS
-from cluster.wire.columns import U16, u16
+from cluster.view.view import KEY_GROUPS, tables_of
+from cluster.wire.columns import U16, Column, u16
+
+Grid = list[list[int]]
+"""For each copy, the slots of its matchers, ascending."""
+
+
+class GroupMove(NamedTuple):
+    """The subscriptions of a key group are sent from a matcher that holds them to one that does not."""
+
+    group: int
+    source: int
+    target: int
+
+
+@lru_cache(maxsize=4)
+def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
+    """Return one move for each new holder of each key group, ascending by group."""
+    former, tables = tables_of(before), tables_of(after)
+    moves: list[GroupMove] = []
+    for index, table in enumerate(tables):
+        groups = np.flatnonzero((former != table).all(axis=0) & (tables[:index] != table).all(axis=0))
+        sources = former[index % len(former)]  # so that several new copies are filled from different ones
+        moves += map(GroupMove, groups.tolist(), sources[groups].tolist(), table[groups].tolist())
+    return tuple(sorted(moves))
 
 
 def moved_groups(before: bytes, after: bytes) -> list[int]:
-    """Return the key groups that the two assignments give to different slots, ascending."""
-    return np.flatnonzero(u16(before) != u16(after)).tolist()
-
-
-def fewest_moves(before: bytes, matchers: Sequence[int]) -> int:
-    """Return how many groups must move at least to give each of these slots its even share, within one group.
-
-    What a slot has beyond its share must go, and slots with the most may keep the larger shares.
-    """
-    owners = u16(before)
-    counts = sorted((int((owners == slot).sum()) for slot in matchers), reverse=True)
-    return KEY_GROUPS - sum(map(min, counts, _shares(len(counts))))
-
-
-def _shares(slots: int) -> list[int]:
-    least, larger = divmod(KEY_GROUPS, slots)
-    return [least + (place < larger) for place in range(slots)]
+    """Return the key groups that get a new holder, ascending."""
+    return list(dict.fromkeys(move.group for move in group_moves(before, after)))
 
 
 def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
-    """Return the assignment of all key groups to these slots that is closest to the one before.
+    """Return the table of one copy with these slots that is closest to the table before.
 
-    Every slot gets the same number of groups, within one, and `fewest_moves` of them move.
+    Every slot gets the same number of groups, within one, and as few groups as possible move.
     """
     slots = sorted(matchers)
     owners = u16(before).astype(np.int64)
     homeless = np.flatnonzero(~np.isin(owners, slots))
     own = {slot: np.flatnonzero(owners == slot) for slot in slots}
     by_size = sorted(slots, key=lambda slot: (-len(own[slot]), slot))
-    shares = dict(zip(by_size, _shares(len(slots)), strict=True))
+    least, larger = divmod(KEY_GROUPS, len(slots))
+    shares = {slot: least + (place < larger) for place, slot in enumerate(by_size)}
     spare = np.sort(np.concatenate([homeless, *(own[slot][shares[slot] :] for slot in slots)]))
     at = 0
     for slot in slots:
@@ -48,3 +63,65 @@ def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
         owners[spare[at : at + needed]] = slot
         at += needed
     return owners.astype(U16).tobytes()
+
+
+def starting_tables(before: bytes, grid: Grid) -> Column:
+    """Return, for each copy of the grid, the present table from which it develops.
+
+    That is the table in which its matchers own the most. A copy of new matchers takes a table that no other copy has
+    taken, or else a duplicate.
+    """
+    tables = tables_of(before)
+    chosen: dict[int, int] = {}
+    for index, slots in enumerate(grid):
+        owned = np.isin(tables, slots).sum(axis=1)
+        if owned.any():
+            chosen[index] = index if index < len(tables) and owned[index] == owned.max() else int(owned.argmax())
+    unused = (index for index in range(len(tables)) if index not in chosen.values())
+    return tables[
+        [chosen[index] if index in chosen else next(unused, index % len(tables)) for index in range(len(grid))]
+    ]
+
+
+def arrange(before: bytes, grid: Grid) -> bytes:
+    """Return the tables of this grid, whose copies have the same number of matchers, with few groups moved."""
+    starts = starting_tables(before, grid)
+    first = reassign(starts[0].tobytes(), grid[0])
+    others = (_alike(u16(first), grid[0], start, slots) for start, slots in zip(starts[1:], grid[1:], strict=True))
+    return b"".join([first, *others])
+
+
+def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
+    """Return the model's table with other slots. Each slot gets the partition of which it owns most in `start`."""
+    pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
+    free = dict.fromkeys(slots)
+    counterparts: dict[int, int] = {}
+    for pair in pairs[np.argsort(-counts, kind="stable")].tolist():
+        partition, slot = divmod(pair, 1 << 16)
+        if slot in free and partition not in counterparts:
+            counterparts[partition] = slot
+            del free[slot]
+    counterparts |= zip([slot for slot in model_slots if slot not in counterparts], free, strict=True)
+    renamed = np.zeros(max(model_slots) + 1, U16)
+    renamed[list(counterparts)] = list(counterparts.values())
+    return renamed[model].tobytes()
+
+
+def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> tuple[bytes, list[int]]:
+    """Give the key groups of dead matchers to their holders in other copies.
+
+    Args:
+        owners: The tables in force.
+        dead: The matchers to do without.
+        empty: Other matchers that cannot stand in, because they have lost their subscriptions as well.
+
+    Returns:
+        The new tables, and the dead matchers that are not in them. A matcher with a key group that no intact matcher
+        holds keeps all its groups, and has to be rebuilt.
+    """
+    tables = tables_of(owners)
+    intact = ~np.isin(tables, [*dead, *empty])
+    uncovered = set(tables[:, ~intact.any(axis=0)].ravel().tolist())
+    dropped = sorted(set(dead) - uncovered) if len(tables) > 1 else []
+    stand_ins = tables[intact.argmax(axis=0), np.arange(KEY_GROUPS)]
+    return np.where(np.isin(tables, dropped), stand_ins, tables).tobytes(), dropped

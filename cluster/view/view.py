@@ -1,20 +1,31 @@
-"""A view: the agreed, numbered set of slices, and which matcher owns which key group.
+"""A view: the agreed, numbered set of slices, and which matchers hold which key group.
 
 4096 key groups, fixed for the life of a cluster; a subscription's group is a hash of its id. The number is from
 Megaphone (arXiv 1812.01371), where up to 2**12 bins were free and 2**16 had a visible price.
+
+The matchers form a grid. A *copy* is a table that gives every key group one owner, so its matchers together hold every
+subscription once; each of them is one *partition*. A batch of publications visits one copy, and a change of a
+subscription goes to its *holders*: the owners of its key group in all copies.
+
+Every table is complete at all times, because two copies may share matchers. A new copy begins as a duplicate of an
+existing table and gets its own matchers a few key groups at a time. A copy that loses a matcher borrows the holders of
+the same groups from another copy. So growing, shrinking and failover are all changes of tables.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from itertools import chain
 
 import numpy as np
 
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
+    DATA_LAYERS,
     EXIT_POINT,
     MATCHER,
     Epoch,
@@ -54,71 +65,55 @@ def even_owners(matchers: Sequence[int]) -> bytes:
     return slots[np.arange(KEY_GROUPS) * len(slots) // KEY_GROUPS].tobytes()
 
 
+def tables_of(owners: bytes) -> Column:
+    """Return the owners of a view as a read-only matrix, with a row for each copy and a column for each key group."""
+    return columns.u16(owners).reshape(-1, KEY_GROUPS)
+
+
+class MatcherCopy:
+    """Matchers that together hold every subscription once."""
+
+    def __init__(self, table: Column) -> None:
+        counts = np.bincount(table)
+        self.owners = table.tobytes()
+        """The slot that owns each key group, as uint16."""
+        self.matchers: list[int] = np.flatnonzero(counts).tolist()
+        """The slots that own a key group, ascending."""
+        self.peers = tuple(Peer(MATCHER, slot) for slot in self.matchers)
+        self.group_counts = {slot: int(counts[slot]) for slot in self.matchers}
+
+
 @dataclass(frozen=True)
 class View:
-    """All layers under one number. Slots are ascending and never empty.
-
-    owners: per key group the slot of the matcher that answers for it, as it came in Install.
-    """
+    """All layers under one number. Slots are ascending and never empty."""
 
     epoch: Epoch
     members: tuple[Member, ...]
     owners: bytes
+    """The tables of all copies, one after the other; see `tables_of`."""
     connection_points: tuple[int, ...] = field(init=False)
     access_points: tuple[int, ...] = field(init=False)
     matchers: tuple[int, ...] = field(init=False)
     exit_points: tuple[int, ...] = field(init=False)
 
     def __post_init__(self) -> None:
-        peers: dict[str, tuple[Peer, ...]] = {}
-        for name, layer in (
-            ("connection_points", CONNECTION_POINT),
-            ("access_points", ACCESS_POINT),
-            ("matchers", MATCHER),
-            ("exit_points", EXIT_POINT),
-        ):
-            slots = tuple(sorted(member.slot for member in self.members if member.layer == layer))
+        for layer in DATA_LAYERS:
+            slots = tuple(peer.slot for peer in self.peers(layer))
             assert slots, f"a view without a {layer}"
             assert len(set(slots)) == len(slots), f"a {layer} slot is in the view twice"
-            object.__setattr__(self, name, slots)
-            peers[layer] = tuple(Peer(layer, slot) for slot in slots)
-        owners = columns.u16(self.owners)
-        assert len(owners) == KEY_GROUPS, f"{len(owners)} key groups instead of {KEY_GROUPS}"
-        present = set(np.unique(owners).tolist())
-        assert present <= set(self.matchers), "a key group is owned by a slot that is not in the view"
-        object.__setattr__(self, "_owners", owners.tolist())
-        object.__setattr__(self, "_by_peer", {member.peer: member for member in self.members})
-        object.__setattr__(self, "_peers", peers)
-
-    def owner_of_group(self, group: int) -> int:
-        """Return the slot of the matcher that owns the key group."""
-        owners: list[int] = self._owners  # type: ignore[attr-defined]
-        return owners[group]
-
-    def owner(self, subscription: int) -> int:
-        """Return the slot of the matcher that owns the subscription."""
-        owners: list[int] = self._owners  # type: ignore[attr-defined]
-        return owners[key_group(subscription)]
+            object.__setattr__(self, f"{layer}s", slots)
+        groups = len(self.owners) // 2
+        assert groups > groups % KEY_GROUPS == 0, f"{groups} key groups instead of {KEY_GROUPS} for each copy"
+        owning = {slot for copy in self.copies for slot in copy.matchers}
+        assert owning <= set(self.matchers), "a key group is owned by a slot that is not in the view"
 
     def member(self, peer: Peer) -> Member | None:
         """Return who plays the slot, None if it is not in this view."""
-        by_peer: dict[Peer, Member] = self._by_peer  # type: ignore[attr-defined]
-        return by_peer.get(peer)
+        return self._by_peer.get(peer)
 
     def peers(self, layer: str) -> tuple[Peer, ...]:
         """Return the slices of a layer, ascending by slot."""
-        by_layer: dict[str, tuple[Peer, ...]] = self._peers  # type: ignore[attr-defined]
-        return by_layer[layer]
-
-    def groups_of(self, matcher: int) -> list[int]:
-        """Return the key groups that the matcher in this slot owns, ascending."""
-        return np.flatnonzero(columns.u16(self.owners) == matcher).tolist()
-
-    @property
-    def owners_list(self) -> list[int]:
-        """The owner of each key group."""
-        owners: list[int] = self._owners  # type: ignore[attr-defined]
-        return owners
+        return self._peers[layer]
 
     def slots(self, layer: str) -> tuple[int, ...]:
         """Return the slots of a layer, ascending."""
@@ -134,6 +129,73 @@ class View:
         """Return the message that makes others serve this view."""
         return Install(self.epoch, list(self.members), self.owners)
 
+    @cached_property
+    def _by_peer(self) -> dict[Peer, Member]:
+        return {member.peer: member for member in self.members}
+
+    @cached_property
+    def _peers(self) -> dict[str, tuple[Peer, ...]]:
+        return {layer: tuple(sorted(one.peer for one in self.members if one.layer == layer)) for layer in DATA_LAYERS}
+
+    # The grid of matchers ----------------------------------------------------------------------------------------
+
+    @cached_property
+    def copies(self) -> tuple[MatcherCopy, ...]:
+        """All copies. Any of them can answer a batch."""
+        return tuple(MatcherCopy(table) for table in tables_of(self.owners))
+
+    @cached_property
+    def serving(self) -> tuple[int, ...]:
+        """The indexes of the copies that batches are sent to, ascending. No two of them share a matcher.
+
+        A copy that is being filled, or has borrowed a matcher, is left out: it would overload the matchers it shares.
+        """
+        chosen: list[int] = []
+        used: set[int] = set()
+        for index, copy in sorted(enumerate(self.copies), key=lambda entry: len(entry[1].matchers)):
+            if used.isdisjoint(copy.matchers):
+                used.update(copy.matchers)
+                chosen.append(index)
+        return tuple(sorted(chosen))
+
+    @cached_property
+    def partitions(self) -> tuple[tuple[int, ...], ...]:
+        """For each partition, the slots of its matchers in the serving copies."""
+        slots = [slot for index in self.serving for slot in self.copies[index].matchers]
+        count = len(self.copies[self.serving[0]].matchers)
+        return tuple(tuple(slot for slot in slots if self.partition_of(slot) == number) for number in range(count))
+
+    def partition_of(self, matcher: int) -> int | None:
+        """Return the number of a matcher's partition, from 0; None if it holds no key group."""
+        groups = self.groups_of(matcher)
+        if not groups:
+            return None
+        first = self.copies[self.serving[0]]
+        return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
+
+    def holders(self, subscription: int) -> tuple[int, ...]:
+        """Return the slots of the matchers that hold the subscription."""
+        return self.group_holders[key_group(subscription)]
+
+    @cached_property
+    def group_holders(self) -> list[tuple[int, ...]]:
+        """For each key group, the slots of the matchers that hold it, ascending."""
+        owners = list(zip(*tables_of(self.owners).tolist(), strict=True))
+        distinct = {slots: tuple(sorted(set(slots))) for slots in set(owners)}
+        return list(map(distinct.__getitem__, owners))
+
+    def groups_of(self, matcher: int) -> list[int]:
+        """Return the key groups that the matcher in this slot holds, ascending."""
+        return np.flatnonzero((tables_of(self.owners) == matcher).any(axis=0)).tolist()
+
+    def holds_more(self, matcher: int, copy: int) -> bool:
+        """Return whether the matcher holds key groups that it does not own in this copy."""
+        return len(self.copies) > 1 and self._held_counts[matcher] > self.copies[copy].group_counts[matcher]
+
+    @cached_property
+    def _held_counts(self) -> Counter[int]:
+        return Counter(chain.from_iterable(self.group_holders))
+
 
 def view_of(message: Install | Prepare | Recover) -> View:
     """Return the view that a message carries; the same one for a machine and the role around it."""
@@ -145,7 +207,9 @@ def _view(epoch: int, members: tuple[Member, ...], owners: bytes) -> View:
     return View(Epoch(epoch), members, owners)
 
 
-def first_view(members: Iterable[Member]) -> View:
-    """Return epoch 1 over these members, the key groups spread evenly over the matchers."""
+def first_view(members: Iterable[Member], copies: int = 1) -> View:
+    """Return epoch 1 over these members. Consecutive matchers form a copy, with the key groups spread evenly."""
     known = tuple(sorted(members, key=lambda member: member.peer))
-    return View(Epoch(1), known, even_owners([member.slot for member in known if member.layer == MATCHER]))
+    slots = [member.slot for member in known if member.layer == MATCHER]
+    size = len(slots) // copies
+    return View(Epoch(1), known, b"".join(even_owners(slots[at : at + size]) for at in range(0, len(slots), size)))

@@ -153,7 +153,7 @@ class Bench:
         after = self.view = view(2, access_points=(4,), exit_points=(0, 2, 3), matchers=(0, 1))
         self.machine.handle(Received(COORDINATOR_PEER, Recover(2, list(after.members), after.owners, [])))
         for subscription in self._mine:
-            if after.owner(subscription) != 0:
+            if after.holders(subscription)[0] != 0:
                 self.scan.remove(subscription)
 
     def batch(self) -> tuple[Batch, list[bytes], list[tuple[int, int, int]]]:

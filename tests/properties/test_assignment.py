@@ -10,8 +10,9 @@ import numpy as np
 import pytest
 
 from cluster.view import KEY_GROUPS, assignment, even_owners
-from cluster.view.assignment import fewest_moves, moved_groups, reassign
+from cluster.view.assignment import moved_groups, reassign
 from cluster.wire.columns import U16, u16
+from tests.unit.views import fewest_moves
 
 
 def column(owners: list[int]) -> bytes:
@@ -66,7 +67,7 @@ def test_fewest_moves_is_the_minimum_over_all_even_assignments(
             if max(counts) - min(counts) <= 1:
                 even.append(sum(now != then for now, then in zip(before, owners, strict=True)))
         assert fewest_moves(column(before), matchers) == min(even)
-        assert len(moved_groups(column(before), reassign(column(before), matchers))) == min(even)
+        assert (u16(reassign(column(before), matchers)) != before).sum() == min(even)
 
 
 def test_known_minimums() -> None:
@@ -77,4 +78,5 @@ def test_known_minimums() -> None:
     assert fewest_moves(three, [7]) == KEY_GROUPS
     assert fewest_moves(three, [0, 1, 2]) == 0
     assert moved_groups(three, three) == []
-    assert moved_groups(column([3, 4, 5, 3]), column([3, 5, 5, 4])) == [1, 3]
+    rest = [0] * (KEY_GROUPS - 4)
+    assert moved_groups(column([3, 4, 5, 3, *rest]), column([3, 5, 5, 4, *rest])) == [1, 3]

@@ -77,7 +77,7 @@ from cluster.messages import (
     UsersInForce,
 )
 from cluster.view import View, view_of
-from cluster.view.assignment import fewest_moves
+from tests.unit.views import fewest_moves
 
 CONFIG = Config(
     layers=Layers(connection_points=2, matchers=2),

@@ -81,8 +81,8 @@ def test_a_view_comes_back_from_its_message(seed: int) -> None:
     for _ in range(100):
         subscription = rng.getrandbits(63)
         group = key_group(subscription)
-        assert view.owner(subscription) == view.owner_of_group(group) == columns.u16(view.owners)[group]
-        assert view.owners_list[group] == view.owner(subscription)
+        assert view.holders(subscription) == (columns.u16(view.owners)[group],)
+        assert view.group_holders[group] == view.holders(subscription)
 
 
 def test_a_column_of_subscriptions_has_the_groups_of_each() -> None:

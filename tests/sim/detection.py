@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from tests.sim import (
     condition_mutants,
     context_mutants,
+    copy_mutants,
     fold_mutants,
     output_mutants,
     program_mutants,
@@ -21,7 +22,7 @@ from tests.sim.run import play
 
 ENTERED = (
     *(fold_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
-    *(valid_mutants, view_mutants, context_mutants, condition_mutants),
+    *(valid_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants),
 )
 """Modules whose mutants are entered on import."""
 

@@ -591,7 +591,7 @@ class Graph:
                 own = [one for one in rows if one not in machine._leftovers]
                 require(len(rows) - len(own) == len(machine._leftovers), f"{peer} would sweep out what is not there")
                 require(not machine._leftovers.in_the_way, f"{peer} rests, and something is in the way")
-                strays = [one for one in own if view.owner_of_group(key_group(one)) != peer.slot]
+                strays = [one for one in own if view.holders(one)[0] != peer.slot]
                 require(not strays, f"{peer} holds {strays}, which are others'")
                 held += own
             elif isinstance(machine, AccessPoint):

@@ -51,6 +51,8 @@ class Plan:
     conditions: conditions are defined, and somebody watches their results (`conditions.py`).
     keys: how often valid publications have a replacing key.
     users: how often what a client may receive changes; 0 for no users.
+    copies: the matchers have up to three copies, whose number changes with that of the matchers.
+    victims: the layer whose processes die most often.
     """
 
     config: Config
@@ -76,6 +78,8 @@ class Plan:
     listeners: int = 0
     durable_listeners: int = 0
     homes_die: bool = False
+    copies: bool = False
+    victims: str = ""
 
 
 def draw_plan(rng: random.Random) -> Plan:
@@ -134,6 +138,8 @@ WALKS = {"programs": 2, "walking": True, "actions": 150, "act_weight": 0.1, "cli
 
 VALID_MOVES = {"validity": 1.0, "scaling": 1.0, "scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0}
 
+FAILOVER = {"copies": True, "victims": "matcher", "trouble": 1.0, "act_weight": 0.05}
+
 FOLDS = {"listeners": 2, "durable_listeners": 1}
 FOLDS_HOMES = {"listeners": 1, "durable_listeners": 1, "homes_die": True, "actions": 100, "act_weight": 0.1}
 FOLDS_MOVES = FOLDS | {
@@ -185,6 +191,8 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "users_crash": {"users": 1.0, "validity": 0.3, "deaths": 4.0, "trouble": 1.0, "scaling": 0.3},
     "users_moves": MOVES | {"users": 1.0, "deaths": 0.0},
     "users_moves_crash": MOVES | {"users": 1.0, "deaths": 3.0, "trouble": 1.0},
+    "failover": FAILOVER | {"scaling": 0.3, "crashes": 3.0, "deaths": 5.0},
+    "failover_midway": FAILOVER | {"scaling": 1.0, "scaled": ("matchers",), "deaths": 3.0, "midst": True},
 }
 """What a run is about; everything else is drawn as for `mixed`.
 
@@ -204,7 +212,10 @@ folds...        clients have subscriptions with rules, whose state depends on ev
 context...      programs change the values of the `$names` in their filters while publications flow
 conditions...   defined conditions, a chain and a shared rule publish their results
 output...       exit points write the matched output; output_all: of all publications
+failover        matchers with copies die, and so does the coordinator; failover_midway: while copies are being filled
+...+copies      any of the others, with copies of the matchers
 """
+SCENARIOS |= {f"{name}+copies": one | {"copies": True} for name, one in SCENARIOS.items() if "copies" not in one}
 
 
 def draw_attributes(rng: random.Random, number: int) -> dict[str, Any]:

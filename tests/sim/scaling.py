@@ -4,7 +4,7 @@ An operator asks for other sizes and for replacements, one after the other or be
 strategy, and may abort. Processes start slowly or not at all; new ones die; time-outs and leases end too early; the
 coordinator dies at any point, also in the middle of a list of instructions, and goes on from its disk.
 
-Afterwards every role serves the same view, every subscription lies with its owner and nowhere else, nothing is left of
+Afterwards every role serves the same view, every subscription is at its holders and nowhere else, nothing is left of
 a view that was given up, and a change that nothing disturbed has moved the fewest key groups.
 """
 
@@ -35,8 +35,9 @@ from cluster.messages import (
     SpawnFailed,
 )
 from cluster.view import View, key_group
-from cluster.view.assignment import fewest_moves
+from cluster.wire.columns import u16
 from tests.sim.client import require
+from tests.unit.views import fewest_moves
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -127,6 +128,11 @@ class Scaling:
             scaled = self._world.plan.scaled
             layers = rng.sample(scaled, min(len(scaled), rng.choice((1, 1, 1, 2, 3))))
             arguments |= {layer: rng.randint(1, 3) for layer in layers}
+            if self._world.plan.copies and "matchers" in arguments:
+                if rng.random() < 0.5:
+                    del arguments["matchers"]
+                if "matchers" not in arguments or rng.random() < 0.5:
+                    arguments["matcher_copies"] = rng.randint(1, 3)
         self._request("scale", arguments)
 
     def _trouble(self) -> None:
@@ -235,6 +241,9 @@ class Scaling:
         alive = [one.peer for one in view.members if one.peer in assembly.roles and one.layer != immortal]
         if not alive:
             return
+        victims = [peer for peer in alive if peer.layer == self._world.plan.victims]
+        if victims and self._rng.random() < 0.8:
+            alive = victims
         peer = chosen if chosen in alive else self._rng.choice(alive)
         phase = "nothing" if transition is None else f"the change to {transition.epoch} at {transition.phase.name}"
         self._world.note(f"{peer} dies during {phase}")
@@ -281,6 +290,7 @@ class Scaling:
                 for member in (coordinator._shared.view.members if coordinator._shared.view is not None else ())
             )
             and not coordinator._shared.memory.leaving
+            and coordinator._shared.memory.repair is None
             and not any(
                 role.machine._leftovers
                 for role in self._world.assembly.roles.values()
@@ -300,7 +310,7 @@ class Scaling:
         require(members == assembly.incarnations, f"the view has {members}, there are {assembly.incarnations}")
         last = coordinator._operations.history[-1:]
         if not last or last[0].state == "done":
-            require(fewest_moves(view.owners, view.matchers) == 0, "the groups are not spread evenly")
+            self._check_grid(view, last[0].copies if last else self._world.plan.config.layers.matcher_copies)
         for peer, role in assembly.roles.items():
             machine = role.machine
             own = machine._shared.view if isinstance(machine, ConnectionPoint) else machine._view  # type: ignore[attr-defined]
@@ -315,11 +325,35 @@ class Scaling:
                 require({epoch for epoch, _ in machine._streams} <= {view.epoch}, f"{peer} keeps old streams")
         self._check_history()
 
+    def _check_grid(self, view: View, copies: int) -> None:
+        """The copies that were asked for are there, share no matcher, and are partitioned evenly and alike."""
+        require(len(view.copies) == len(view.serving) == copies, f"{len(view.serving)} of {copies} copies serve")
+        require(sum(len(copy.matchers) for copy in view.copies) == len(view.matchers), "a matcher owns nothing")
+        for copy in view.copies:
+            require(fewest_moves(copy.owners, copy.matchers) == 0, "the groups are not spread evenly")
+        require(set(view.group_holders) == set(map(tuple, map(sorted, view.partitions))), "the copies are not alike")
+
+    def check_copies(self, wanted: int) -> None:
+        """Each copy holds so many subscriptions, and all copies hold the same."""
+        view = self._world.assembly.coordinator._shared.in_force
+        held = [
+            {
+                subscription: change.normal_form
+                for peer in copy.peers
+                for subscription, change in self._world.assembly.roles[peer].machine.table.rows()
+                if u16(copy.owners)[key_group(subscription)] == peer.slot
+            }
+            for copy in view.copies
+        ]
+        for index, own in enumerate(held):
+            require(len(own) == wanted, f"copy {index} holds {len(own)} subscriptions, the clients {wanted}")
+            require(own == held[0], f"copy {index} holds other subscriptions than copy 0")
+
     def _check_matcher(self, peer: Peer, machine: Matcher, view: View) -> None:
         require(machine._transfer is None and not machine._removed, f"{peer} keeps something of a view change")
         rows = [subscription for subscription, _ in machine.table.rows()]
         require(len(machine.index) == len(rows), f"{peer}: {len(machine.index)} in the index, {len(rows)} in the table")
-        strays = [one for one in rows if view.owner_of_group(key_group(one)) != peer.slot]
+        strays = [one for one in rows if peer.slot not in view.holders(one)]
         require(not strays, f"{peer} holds {strays}, which are others'")
 
     def _check_history(self) -> None:

@@ -48,6 +48,7 @@ OTHERS = (
         "users_moves_crash",
     ),
 )
+WITH_COPIES = ("matchers", "member_crash", "keys_crash", "users_moves", "folds", "context_crash", "output_all")
 
 
 @pytest.mark.parametrize("block", range(BLOCKS))
@@ -61,6 +62,13 @@ def test_no_promise_is_broken(block: int) -> None:
 @pytest.mark.parametrize("scenario", OTHERS)
 def test_no_promise_is_broken_by(scenario: str) -> None:
     for seed in range(LONG_SEEDS if scenario.startswith("folds_") else OTHER_SEEDS):
+        outcome = play(seed, scenario)
+        assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
+
+
+@pytest.mark.parametrize("scenario", ["failover", "failover_midway", *(f"{name}+copies" for name in WITH_COPIES)])
+def test_no_promise_is_broken_with_copies_of_the_matchers(scenario: str) -> None:
+    for seed in range(OTHER_SEEDS if scenario in ("failover", "matchers+copies") else LONG_SEEDS):
         outcome = play(seed, scenario)
         assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
 

@@ -56,7 +56,7 @@ def copy_ends_at_the_first_mark(replace: Replace) -> None:
     "changes that belong to the snapshot and come after it has begun are not recorded", seeds=40, scenario="matchers"
 )
 def no_channel_recording(replace: Replace) -> None:
-    replace(GroupTransfer, "changed", lambda self, access_point, change, group: None)
+    replace(GroupTransfer, "changed", lambda self, access_point, change, group: [])
 
 
 @mutant("a removal is forgotten, so that a late copy brings the subscription back", seeds=80, scenario="matchers")
@@ -153,18 +153,18 @@ def fence_removed(replace: Replace) -> None:
 
 @mutant("both owners of a group answer for it while it moves", seeds=10, scenario="matchers")
 def validity_ignored(replace: Replace) -> None:
-    replace(Matcher, "_only_mine", lambda self, epoch, hits: hits)
+    replace(Matcher, "_only_mine", lambda self, epoch, copy, hits: hits)
 
 
 @mutant("a matcher answers for the next view from the first access point's Switch on", seeds=30, scenario="matchers")
 def swap_on_the_first_marker(replace: Replace) -> None:
     original = Matcher._only_mine
 
-    def only_mine(self: Matcher, epoch: int, hits: Any) -> Any:
+    def only_mine(self: Matcher, epoch: int, copy: int, hits: Any) -> Any:
         group_transfer, view = self._transfer, self._view
         if group_transfer is not None and view is not None and self._unswitched != set(view.access_points):
-            return original(self, group_transfer.after.epoch, hits)
-        return original(self, epoch, hits)
+            return original(self, group_transfer.after.epoch, copy, hits)
+        return original(self, epoch, copy, hits)
 
     replace(Matcher, "_only_mine", only_mine)
 
@@ -476,7 +476,7 @@ def more_moves_than_needed(replace: Replace) -> None:
     import cluster.coordinator.steps as module
     from cluster.view import even_owners
 
-    replace(module, "reassign", lambda before, matchers: even_owners(sorted(matchers, reverse=False)))  # type: ignore[arg-type]
+    replace(module, "arrange", lambda before, grid: b"".join(map(even_owners, grid)))
 
 
 @mutant("a role goes on with the view that was aborted", seeds=10, scenario="matchers")

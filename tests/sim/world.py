@@ -37,6 +37,7 @@ from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
     EXIT_POINT,
+    MATCHER,
     ClientBytes,
     ClientClosed,
     ClientConnected,
@@ -116,6 +117,9 @@ class World:
         self._keys = random.Random(f"keys of {seed}")
         self._policies = random.Random(f"policies of {seed}")  # apart: the rest of a seed is as it was without them
         self.plan = dataclasses.replace(draw_plan(self.rng), **SCENARIOS[scenario])
+        if self.plan.copies:
+            layers = msgspec.structs.replace(self.plan.config.layers, matcher_copies=self.rng.choice((1, 2, 2, 3)))
+            self.plan = dataclasses.replace(self.plan, config=msgspec.structs.replace(self.plan.config, layers=layers))
         if self.plan.output:
             config = msgspec.structs.replace(
                 self.plan.config, output=OutputSettings(path="output", all=self.plan.output_all)
@@ -152,7 +156,8 @@ class World:
         layers = self.plan.config.layers
         self.note(
             f"seed {seed}: {layers.connection_points} connection points, {layers.access_points} access points, "
-            f"{layers.matchers} matchers, {layers.exit_points} exit points, {self.plan.clients} clients"
+            f"{layers.matchers} matchers in {layers.matcher_copies} copies, {layers.exit_points} exit points, "
+            f"{self.plan.clients} clients"
         )
         for _ in range(self.plan.clients):
             self._add_client(f"client-{len(self.clients)}")
@@ -797,9 +802,9 @@ class World:
         require(sessions == expected, f"{sessions} sessions for {expected} clients")
         wanted = sum(len(client.desired) for client in live) + self.programs.subscriptions
         wanted += self.listeners.subscriptions
-        for layer in ("connection_point", "matcher"):
-            held = self._gauge(layer, "subscriptions")
-            require(held == wanted, f"the {layer}s hold {held} subscriptions, the clients {wanted}")
+        held = self._gauge("connection_point", "subscriptions")
+        require(held == wanted, f"the connection points hold {held} subscriptions, the clients {wanted}")
+        self.scaling.check_copies(wanted)
         self._check_books()
         if self.plan.output:
             everything = self.plan.output_all
@@ -833,10 +838,9 @@ class World:
             require(unknown > 0 or outcomes == parts, f"matched, unmatched, rejected: {parts}; {known}")
             require(unknown > 0 or repeated == doubles, f"{doubles} doubles; {known}")
             require(accepted == routed, f"{accepted} accepted, {routed} routed")
-            for peer, role in self.assembly.roles.items():
-                if peer.layer == "matcher" and not self.plan.scaling:
-                    seen = role.machine.gauges()["publications"]
-                    require(seen == routed, f"{peer} has seen {seen} of {routed}")
+            for slots in () if self.plan.scaling else self.assembly.coordinator.observed().partitions:
+                seen = sum(self.assembly.roles[Peer(MATCHER, slot)].machine.gauges()["publications"] for slot in slots)
+                require(seen == routed, f"the matchers {slots} have seen {seen} of {routed}")
             require(accepted == released + doubles, f"{accepted} accepted, {released} released, {doubles} doubles")
         certain = sum(one.acknowledged != NEVER for one in self.publications)
         sent = sum(one.sent != NEVER for one in self.publications)

@@ -38,6 +38,7 @@ from cluster.messages import (
 )
 from cluster.view import View, first_view
 from cluster.view.routing import exit_point_of
+from tests.unit.views import grid_view
 
 EDGE = Peer(CONNECTION_POINT, 0)
 OTHER_EDGE = Peer(CONNECTION_POINT, 3)
@@ -149,7 +150,7 @@ def test_a_change_goes_to_the_owner_alone() -> None:
     for subscription in range(0, 1 << 30, 1 << 25):
         change = SubscriptionChange(3, subscription, b"filter")
         out = machine.handle(Received(OTHER_EDGE, ChangeSubscriptions([change])))
-        assert out == [Send(Peer(MATCHER, view.owner(subscription)), ApplyChanges(1, 3, [change]))]
+        assert out == [Send(Peer(MATCHER, view.holders(subscription)[0]), ApplyChanges(1, 3, [change]))]
 
 
 def test_many_changes_are_split_by_owner_and_keep_their_order() -> None:
@@ -165,7 +166,7 @@ def test_many_changes_are_split_by_owner_and_keep_their_order() -> None:
         assert isinstance(message, ApplyChanges)
         numbers = [change.change for change in message.changes]
         assert numbers == sorted(numbers)
-        assert all(view.owner(change.subscription) == instruction.peer.slot for change in message.changes)
+        assert all(view.holders(change.subscription)[0] == instruction.peer.slot for change in message.changes)
         seen += numbers
     assert sorted(seen) == list(range(100))
     assert machine.gauges()["changes"] == 100
@@ -184,7 +185,7 @@ def test_a_change_does_not_overtake_what_was_gathered() -> None:
 def test_answers_go_back_to_the_connection_point_that_asked() -> None:
     view = view_with()
     machine = access_point(view)
-    one, another = [number for number in range(50) if view.owner(number) == 1][:2]
+    one, another = [number for number in range(50) if view.holders(number)[0] == 1][:2]
     changes = [SubscriptionChange(7, one, None), SubscriptionChange(8, another, None)]
     machine.handle(Received(OTHER_EDGE, ChangeSubscriptions(changes)))
     assert machine.handle(Received(Peer(MATCHER, 1), Applied(3, [7]))) == [Send(OTHER_EDGE, Changed([7], 1))]
@@ -211,3 +212,37 @@ def test_what_it_does_not_expect_is_a_broken_invariant() -> None:
     fresh.handle(Received(EDGE, publications(("a", 1, 1))))
     with pytest.raises(AssertionError, match="before a view"):
         fresh.handle(Drained())
+
+
+def test_each_batch_goes_to_the_copy_that_has_had_the_fewest_publications() -> None:
+    machine = access_point(grid_view([[0, 1], [2, 3]], access_points=(4,)))
+    chosen = []
+    for count in (5, 2, 2, 2, 1):
+        machine.handle(Received(EDGE, publications(("a", 1, count))))
+        (broadcast,) = machine.handle(Drained())
+        assert [peer.slot for peer in broadcast.peers] == broadcast.message.expect
+        chosen.append((broadcast.message.copy, broadcast.message.expect))
+    assert chosen == [(0, [0, 1]), (1, [2, 3]), (1, [2, 3]), (1, [2, 3]), (0, [0, 1])]
+
+
+def test_a_large_message_of_one_publisher_is_spread_over_the_copies() -> None:
+    machine = access_point(grid_view([[0], [1], [2]], access_points=(4,)), batch_publications=3)
+    runs = publications(("a", 1, 2), ("a", 3, 2), ("a", 5, 3), ("a", 8, 1)).runs
+    message = Publications(runs, struct.pack("<8I", 1, 2, 1, 1, 3, 1, 1, 2), b"abbcdeeefghh")
+    out = [*machine.handle(Received(EDGE, message)), *machine.handle(Drained())]
+    batches = [one.message for one in out]
+    assert [(one.expect, one.runs, one.exit_sequences, one.payload) for one in batches] == [
+        ([0], runs[:2], [1, 3], b"abbcd"),
+        ([1], runs[2:3], [5], b"eeefg"),
+        ([2], runs[3:], [8], b"hh"),
+    ]
+    assert b"".join(one.lengths for one in batches) == message.lengths
+
+
+def test_a_change_is_confirmed_when_every_copy_has_it() -> None:
+    machine = access_point(grid_view([[0], [1]], access_points=(4,)))
+    change = SubscriptionChange(7, 5, b"form")
+    out = machine.handle(Received(EDGE, ChangeSubscriptions([change])))
+    assert out == [Send(Peer(MATCHER, slot), ApplyChanges(1, 0, [change])) for slot in (0, 1)]
+    assert machine.handle(Received(Peer(MATCHER, 1), Applied(0, [7]))) == []
+    assert machine.handle(Received(Peer(MATCHER, 0), Applied(0, [7]))) == [Send(EDGE, Changed([7], 1))]

@@ -52,7 +52,9 @@ WIDER = view(2, connection_points=(0, 3, 5), access_points=(4, 6), matchers=(0, 
 def owned(before: int, after: int, view_after: View = SCALED) -> int:
     """Return a subscription with these owners in the two views."""
     return next(
-        number for number in range(10_000) if BEFORE.owner(number) == before and view_after.owner(number) == after
+        number
+        for number in range(10_000)
+        if BEFORE.holders(number)[0] == before and view_after.holders(number)[0] == after
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from cluster.messages import (
     ACCESS_POINT,
@@ -14,6 +14,7 @@ from cluster.messages import (
     Prepare,
 )
 from cluster.view import View, even_owners
+from cluster.wire.columns import u16
 
 
 def member(layer: str, slot: int, incarnation: int = 1) -> Member:
@@ -45,3 +46,20 @@ def view(
 def prepare(after: View) -> Prepare:
     """Return the message that announces a view."""
     return Prepare(after.epoch, list(after.members), after.owners)
+
+
+def fewest_moves(before: bytes, matchers: Sequence[int]) -> int:
+    """Return how many groups of one copy must move at least to give each slot its even share, within one group.
+
+    What a slot has beyond its share must go, and slots with the most may keep the larger shares.
+    """
+    owners = u16(before)
+    counts = sorted((int((owners == slot).sum()) for slot in matchers), reverse=True)
+    least, larger = divmod(len(owners), len(counts))
+    return len(owners) - sum(min(count, least + (place < larger)) for place, count in enumerate(counts))
+
+
+def grid_view(grid: Sequence[Sequence[int]], epoch: int = 1, **layers: Iterable[int]) -> View:
+    """Return a view with these copies of the matchers, each with the key groups spread evenly."""
+    slots = sorted({slot for copy in grid for slot in copy})
+    return view(epoch, matchers=slots, owners=b"".join(map(even_owners, grid)), **layers)

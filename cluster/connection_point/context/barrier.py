@@ -64,13 +64,13 @@ class MatcherBarrier:
 
 
 def _one_for_each_matcher(first: int, views: list[View]) -> list[int]:
-    """Return subscription ids from `first` on, so that each matcher with key groups owns one, in each view."""
+    """Return subscription ids from `first` on, so that each matcher with key groups holds one, in each view."""
     chosen = set()
     for view in views:
-        missing = set(view.owners_list)
+        missing = {slot for copy in view.copies for slot in copy.matchers}
         for subscription in range(first, first + SUBSCRIPTION_MASK):
-            if view.owner(subscription) in missing:
-                missing.remove(view.owner(subscription))
+            if not missing.isdisjoint(view.holders(subscription)):
+                missing.difference_update(view.holders(subscription))
                 chosen.add(subscription)
                 if not missing:
                     break

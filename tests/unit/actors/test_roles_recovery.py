@@ -394,5 +394,5 @@ def test_a_new_incarnation_gets_its_first_view_by_recover() -> None:
 
 
 def test_groups_of_the_fixture_are_where_they_are_said_to_be() -> None:
-    assert {TWO.owner_of_group(key_group(one)) for one in STAYS} == {0}
-    assert {TWO.owner_of_group(key_group(one)) for one in MOVES} == {1}
+    assert {TWO.holders(one)[0] for one in STAYS} == {0}
+    assert {TWO.holders(one)[0] for one in MOVES} == {1}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sqlite3
 import stat
 import subprocess
@@ -167,13 +168,27 @@ def test_a_memory_that_is_none_is_a_clear_error(data: bytes | str, tmp_path: Pat
     assert str(path) in str(caught.value)
 
 
+def test_a_file_of_the_format_without_copies_is_read_and_upgraded(tmp_path: Path) -> None:
+    path = tmp_path / "coordinator.db"
+    CoordinatorStore(path).close()
+    former = msgspec.to_builtins(CoordinatorMemory(7, wanted={"matcher": [0, 2]}), builtin_types=[bytes])[:15]
+    with contextlib.closing(sqlite3.connect(path)) as database, database:
+        database.execute("INSERT INTO memory VALUES (0, ?)", (msgspec.msgpack.encode(former),))
+        database.execute("PRAGMA user_version = 1")
+    with contextlib.closing(CoordinatorStore(path)) as store:
+        memory, _ = store.read()
+    assert (memory.epoch, memory.target.grid, memory.repair) == (7, [[0, 2]], None)
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (2,)
+
+
 def test_a_file_of_another_format_is_a_clear_error(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     CoordinatorStore(path).close()
     database = sqlite3.connect(path)
     database.execute("PRAGMA user_version = 99")
     database.close()
-    with pytest.raises(StoreError, match="format 99, this is for 1"):
+    with pytest.raises(StoreError, match="format 99, this is for 2"):
         CoordinatorStore(path)
 
 

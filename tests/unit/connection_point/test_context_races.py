@@ -55,7 +55,7 @@ async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_
         await me.set_context(limit=1)
         for matcher, text in enumerate(("n > $limit", "n <= $limit")):
             one = await me.subscribe(text)
-            while shared.view.owner(session.subscriptions.held[one.id].subscription) != matcher:
+            while shared.view.holders(session.subscriptions.held[one.id].subscription)[0] != matcher:
                 await one.close()
                 one = await me.subscribe(text)
         await me.subscribe("exists last")

@@ -38,7 +38,7 @@ from cluster.messages import (
     Resume,
     SubscriptionChange,
 )
-from cluster.view import View, key_group
+from cluster.view import View
 from cluster.view.routing import access_point_of
 from cluster.wire import frames
 from tests.unit.connection_point.test_notify import listening, sequences_of, tokens_of
@@ -225,7 +225,7 @@ def test_only_what_a_new_matcher_owns_is_sent_to_it_again() -> None:
     assert session is not None
     held = list(session.subscriptions.held.values())
     recover(edge, after, (MATCHER, 1))
-    expected = [one for one in held if after.owner_of_group(key_group(one.subscription)) == 1]
+    expected = [one for one in held if after.holders(one.subscription)[0] == 1]
     assert [one for _, changes in changes_of(edge) for one in changes] == expected
     recover(edge, view(3, matchers=(0, 1)), (MATCHER, 0), (MATCHER, 1))
     assert [one for _, changes in changes_of(edge) for one in changes] == held

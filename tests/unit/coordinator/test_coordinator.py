@@ -119,7 +119,7 @@ def test_it_has_a_process_started_for_each_slot_and_remembers_their_incarnations
     out = Coordinator(CONFIG).start()
     assert [one for one in out if isinstance(one, Spawn)] == [Spawn(*one) for one in INCARNATIONS.items()]
     (persist,) = [one for one in out if isinstance(one, Persist)]
-    sizes = {"connection_points": 2, "access_points": 1, "matchers": 2, "exit_points": 1}
+    sizes = {"connection_points": 2, "access_points": 1, "matchers": 2, "exit_points": 1, "matcher_copies": 1}
     assert decode_memory(persist.memory) == CoordinatorMemory(incarnation=len(SLOTS), configured=sizes)
 
 
@@ -232,6 +232,7 @@ def test_the_status_tells_what_is_known() -> None:
     assert rows(machine)["matcher 0"] == {
         "layer": MATCHER,
         "slot": 0,
+        "partition": 0,
         "state": "serving",
         "pid": 99,
         "incarnation": INCARNATIONS[Peer(MATCHER, 0)],

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from cluster.coordinator.memory import decode_memory
 from cluster.coordinator.records import State
+from cluster.language.fitting import Seen
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -521,7 +523,8 @@ def test_only_a_matcher_that_has_come_again_is_asked_what_publications_had() -> 
     assert not asked, "there is no lane to a matcher yet"
     control.join(M1)
     assert Send(M1, AskSeen()) in control.say(CP, AskSeen())
-    assert Send(CP, SeenLately(b"")) in control.say(M1, SeenLately(b""))
+    seen = SeenLately(msgspec.msgpack.encode(Seen(2, {"no2": [0, 0, 2, 0]})))
+    assert Send(CP, seen) in control.say(M1, seen)
 
 
 def test_it_does_not_wait_for_a_role_that_is_known_to_be_dead() -> None:
@@ -629,7 +632,7 @@ def test_a_cold_start_that_cannot_go_to_the_sizes_of_the_configuration_says_why(
     operation = control.operation()
     assert (operation["state"], operation["wanted"][MATCHER]) == ("aborted", [0, 1])
     assert operation["reason"] == (
-        "the configuration asks for connection_points=1, access_points=1, matchers=1, exit_points=1: "
+        "the configuration asks for connection_points=1, access_points=1, matchers=1, exit_points=1, matcher_copies=1: "
         "lost: matcher 1; the cluster can change its size when they are back"
     )
     control.die(M0)

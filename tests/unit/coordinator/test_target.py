@@ -11,22 +11,27 @@ import pytest
 from cluster.coordinator.target import (
     MAX_SLOTS,
     Slots,
+    Target,
     TargetError,
     next_view,
     slots_of,
-    wanted_slots,
+    wanted_target,
 )
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, EXIT_POINT, MATCHER, Peer
 from cluster.view import KEY_GROUPS, View
-from cluster.view.assignment import fewest_moves, moved_groups, reassign
+from cluster.view.assignment import moved_groups, reassign
 from cluster.wire.columns import u16
-from tests.unit.views import member, view
+from tests.unit.views import fewest_moves, member, view
 
 PRESENT: Slots = {CONNECTION_POINT: [0], ACCESS_POINT: [0, 1], MATCHER: [0, 2, 5], EXIT_POINT: [3]}
 
 
+def single(slots: Slots) -> Target:
+    return Target(slots, [slots[MATCHER]])
+
+
 def wanted(counts: dict[str, Any] | None = None, replaced: Any = (), taken: tuple[Peer, ...] = ()) -> Slots:
-    return wanted_slots(PRESENT, counts or {}, replaced, taken)
+    return wanted_target(single(PRESENT), counts or {}, replaced, taken).slots
 
 
 def test_growing_takes_the_lowest_free_slots() -> None:
@@ -76,9 +81,9 @@ def test_what_cannot_be_is_an_error(counts: dict[str, Any], replaced: Any, reaso
 
 def test_a_full_layer_can_still_have_a_slice_replaced() -> None:
     full = PRESENT | {MATCHER: list(range(MAX_SLOTS))}
-    assert wanted_slots(full, {}, [[MATCHER, 4]], ())[MATCHER][-1] == MAX_SLOTS
+    assert wanted_target(single(full), {}, [[MATCHER, 4]], ()).slots[MATCHER][-1] == MAX_SLOTS
     with pytest.raises(TargetError, match="slots of the"):
-        wanted_slots(full, {}, [[MATCHER, 4]], [Peer(MATCHER, MAX_SLOTS)])
+        wanted_target(single(full), {}, [[MATCHER, 4]], [Peer(MATCHER, MAX_SLOTS)])
 
 
 # The views on the way ----------------------------------------------------------------------------------------------
@@ -93,7 +98,7 @@ def steps(start: View, target: Slots, groups: int, full: tuple[int, ...] = ()) -
         asked = [Peer(layer, slot) for layer in DATA_LAYERS for slot in target[layer]]
         newcomers = [member(*peer) for peer in asked if peer not in present]
         owners = reassign(now.owners, target[MATCHER])
-        after = next_view(now, now.epoch + 1, target, owners, newcomers, full, groups)
+        after = next_view(now, now.epoch + 1, single(target), owners, newcomers, full, groups)
         if after is None:
             return views
         assert after.epoch == now.epoch + 1

@@ -93,7 +93,7 @@ def change(number: int, subscription: int, form: bytes | None = b"new") -> Subsc
 
 def test_who_gives_what_to_whom_is_in_the_views() -> None:
     source, target = Side(0), Side(1)
-    assert source.transfer.targets == dict.fromkeys(range(2048, 4096), 1)
+    assert source.transfer.targets == {group: [1] for group in range(2048, 4096)}
     assert target.transfer.sources == dict.fromkeys(range(2048, 4096), 0)
     assert source.transfer.sources == target.transfer.targets == {}
     assert source.transfer.mixes
@@ -132,17 +132,17 @@ def test_the_end_tells_per_group_what_was_sent() -> None:
 def test_a_change_on_an_unmarked_lane_is_sent_on_and_one_behind_a_mark_is_not() -> None:
     source = Side(0)
     moving, stays = MOVES[0], STAYS[0]
-    assert source.transfer.changed(4, change(7, moving), key_group(moving)) is None, "not begun: the copy will hold it"
+    assert source.transfer.changed(4, change(7, moving), key_group(moving)) == [], "not begun: the copy will hold it"
     source.mark(4)
     out = source.transfer.changed(4, change(8, moving), key_group(moving))
-    assert out is None, "the access point tells the other owner itself"
+    assert out == [], "the access point tells the other owner itself"
     out = source.transfer.changed(5, change(9, moving), key_group(moving))
-    assert out == Send(Peer(MATCHER, 1), GroupCopy(2, [change(9, moving)]))
+    assert out == [Send(Peer(MATCHER, 1), GroupCopy(2, [change(9, moving)]))]
     removal = source.transfer.changed(5, change(10, moving, None), key_group(moving))
-    assert removal == Send(Peer(MATCHER, 1), GroupCopy(2, [change(10, moving, None)]))
-    assert source.transfer.changed(5, change(11, stays), key_group(stays)) is None
+    assert removal == [Send(Peer(MATCHER, 1), GroupCopy(2, [change(10, moving, None)]))]
+    assert source.transfer.changed(5, change(11, stays), key_group(stays)) == []
     source.mark(5)
-    assert source.transfer.changed(5, change(12, moving), key_group(moving)) is None
+    assert source.transfer.changed(5, change(12, moving), key_group(moving)) == []
 
 
 def test_a_newcomer_among_the_access_points_is_not_waited_for() -> None:
@@ -150,7 +150,7 @@ def test_a_newcomer_among_the_access_points_is_not_waited_for() -> None:
     source.put(MOVES[0])
     source.mark(6)
     assert copied(source.all_steps()) == [MOVES[0]]
-    assert source.transfer.changed(6, change(9, MOVES[0]), key_group(MOVES[0])) is None
+    assert source.transfer.changed(6, change(9, MOVES[0]), key_group(MOVES[0])) == []
     source.mark(4)
     assert source.step() == ([], False)
     source.mark(5)
@@ -365,7 +365,9 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
             access_point = subscription % 2
             one = change(number, subscription, None if rng.random() < 0.3 else b"%d" % number)
             truth[subscription] = (number, one.normal_form)
-            owners = {before.owner(subscription)} | ({after.owner(subscription)} if access_point in marked else set())
+            owners = {before.holders(subscription)[0]} | (
+                {after.holders(subscription)[0]} if access_point in marked else set()
+            )
             for owner in owners:
                 put("a", access_point, owner, one)
         if left < 50 and len(marked) < 2 and rng.random() < 0.04:
@@ -388,7 +390,7 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
                 group = key_group(item.subscription)
                 side.apply(item, group)
                 out = side.transfer.changed(sender, item, group)
-                perform(receiver, messages([] if out is None else [out]))
+                perform(receiver, messages(out))
             elif isinstance(item, GroupCopy):
                 side.transfer.arrived(sender, item)
             elif isinstance(item, GroupsEnd):
@@ -398,7 +400,7 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
         slot = rng.randrange(4)
         perform(slot, sides[slot].step()[0])
     for subscription, (version, form) in truth.items():
-        for owner in {before.owner(subscription), after.owner(subscription)}:
+        for owner in {before.holders(subscription)[0], after.holders(subscription)[0]}:
             row = sides[owner].table.rows_of(key_group(subscription)).get(subscription)
             assert (None if row is None else row.normal_form) == form, f"change {version} at matcher {owner}"
 

@@ -78,7 +78,9 @@ def test_what_was_busy_fades() -> None:
 
 def test_matchers_are_weighed_by_their_hits() -> None:
     client = client_key(0, 7)
-    rows = ranked({0: ([(subscription_id(client, 3), 500_000)], 10.0), 1: ([(9, 100_000), (8, 50_000)], 1000.0)})
+    rows = ranked(
+        {0: ([(subscription_id(client, 3), 500_000)], 10.0), 1: ([(9, 100_000), (8, 50_000)], 1000.0)}, [[0, 1]]
+    )
     assert [(row.matcher, row.hits_per_s) for row in rows] == [(1, 100.0), (1, 50.0), (0, 5.0)]
     answer = document(rows, 1010.0, {client: "roof"}, 3, ["matcher 2"])
     assert answer["subscriptions"][2] == {
@@ -94,7 +96,12 @@ def test_matchers_are_weighed_by_their_hits() -> None:
 
 
 def test_a_subscription_that_has_moved_is_listed_once() -> None:
-    assert ranked({0: ([(9, 500_000)], 10.0), 1: ([(9, 500_000)], 100.0)}) == [(9, 1, 50.0)]
+    assert ranked({0: ([(9, 500_000)], 10.0), 1: ([(9, 500_000)], 100.0)}, [[0, 1]]) == [(9, 1, 50.0)]
+
+
+def test_the_hits_of_all_copies_are_added() -> None:
+    reported = {0: ([(9, 500_000)], 10.0), 1: ([(9, 500_000), (8, 400_000)], 100.0)}
+    assert ranked(reported, [[0], [1]]) == [(9, 0, 55.0), (8, 1, 40.0)]
 
 
 def report(at_ms: int, **options: Any) -> Report:

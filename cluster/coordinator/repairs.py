@@ -1,0 +1,47 @@
+"""Restores the grid of matchers after a failover, which has taken a dead matcher out of the view.
+
+A repair is an ordinary operation: a new matcher is started and filled from a surviving copy while traffic flows. If it
+is aborted, for example because no process can be started, it is tried again after a pause that doubles each time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from cluster.coordinator.operations import Operations
+from cluster.coordinator.records import State
+from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MOST
+from cluster.coordinator.scaling import ScaleRequests
+from cluster.coordinator.shared import SharedState
+from cluster.coordinator.target import COPIES, TargetError
+
+
+class Repairs:
+    """Begins operations until the view has the shape in `CoordinatorMemory.repair`."""
+
+    def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
+        self._shared = shared
+        self._operations = operations
+        self._scaling = scaling
+        self._pause_ms = RETRY_MS
+        self._next_try_ms = 0
+
+    def go_on(self) -> None:
+        """Begin a repair if one is due and nothing else is changing the view."""
+        shared = self._shared
+        if shared.memory.repair is None or shared.state is not State.SERVING:
+            return
+        if self._operations.running or shared.transition is not None or shared.recovery is not None:
+            return
+        partitions, copies = shared.memory.repair
+        view = shared.in_force
+        if [len(view.copies[index].matchers) for index in view.serving] == [partitions] * copies:
+            shared.memory.repair = None
+            shared.remember()
+            self._pause_ms, self._next_try_ms = RETRY_MS, 0
+        elif shared.now_ms >= self._next_try_ms:
+            self._next_try_ms = shared.now_ms + self._pause_ms
+            self._pause_ms = min(2 * self._pause_ms, RETRY_MS_MOST)
+            # A refusal means that a slice is out of reach, which the status shows. The next try follows.
+            with contextlib.suppress(TargetError):
+                self._scaling.scale({"matchers": partitions, COPIES: copies})
