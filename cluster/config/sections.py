@@ -368,7 +368,7 @@ class Transitions(Settings, frozen=True):
     """How layers change their size while the cluster serves.
 
     strategy: `waves` moves some subscriptions at a time, `all_at_once` all of them together.
-    wave_groups: Key groups (of 4096) that one wave moves at most.
+    wave_groups: Key groups (of 4096) that one wave moves at most, unless it only fills a new copy of the matchers.
     wave_bytes: Bytes of filters that one wave moves at most.
     slow_switch_ms: When a wave takes longer than this to take effect, queues are long: the next one waits, and is half
         as large.

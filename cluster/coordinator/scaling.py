@@ -83,7 +83,7 @@ class ScaleRequests:
             "moves": dict(moves),
             "bytes_moved_about": self._waves.subscription_bytes() * moves.total() // KEY_GROUPS,
             "strategy": strategy,
-            "view_changes_about": max(-(-moved // self._waves.groups(strategy)), 1),
+            "view_changes_about": max(-(-moved // self._waves.groups(strategy, owners)), 1),
         }
 
     def abort(self) -> dict[str, Any]:

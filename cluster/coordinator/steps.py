@@ -83,7 +83,7 @@ class Steps:
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             full,
-            self._waves.groups(shared.memory.strategy),
+            self._waves.groups(shared.memory.strategy, owners),
         )
         if view is not None:
             return view

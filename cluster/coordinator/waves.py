@@ -3,13 +3,16 @@
 The markers of a view change travel behind the data, so a slow switch means long queues. Then the next view change moves
 half as many key groups, and begins a Tick later, so that the queues run empty. After a quick switch it begins at once
 and moves twice as many, up to what is configured.
+
+Waves that only fill new copies are limited by their bytes alone. No publication waits for a matcher that is being
+filled, and it adds no capacity before it is complete, so small waves would only prolong an overload.
 """
 
 from __future__ import annotations
 
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.transition import Transition, TransitionPhase
-from cluster.view import KEY_GROUPS
+from cluster.view import KEY_GROUPS, tables_of
 
 SMALLEST_WAVE = 8
 
@@ -39,13 +42,17 @@ class Waves:
         else:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
-    def groups(self, strategy: str) -> int:
-        """Return how many key groups the next view change may move; fewer where subscriptions are large."""
+    def groups(self, strategy: str, owners: bytes) -> int:
+        """Return how many key groups the next view change may move on the way to these owners."""
         if strategy != "waves":
             return KEY_GROUPS
-        held = self.subscription_bytes()
+        view = self._shared.in_force
+        tables = {table.tobytes() for table in tables_of(owners)}
+        only_fills = all(view.copies[index].owners in tables for index in view.serving)
+        filled = max(len(tables) - len(view.serving), 1) if only_fills else 1
+        held = self.subscription_bytes() * filled
         by_bytes = KEY_GROUPS if not held else self._shared.settings.wave_bytes * KEY_GROUPS // held
-        return max(min(self._groups, by_bytes), 1)
+        return max(min(KEY_GROUPS if only_fills else self._groups, by_bytes), 1)
 
     def subscription_bytes(self) -> int:
         """Return the bytes of one copy of all subscriptions, by the matchers' last heartbeats."""

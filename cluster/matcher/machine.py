@@ -370,6 +370,8 @@ class Matcher:
         hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_room))
         self.busiest.sample(hits.ids())
         self.recent_attributes.sample(batch.lengths, batch.payload)
+        if self._transfer is not None:
+            self._transfer.matched(publications.count)
         counters = self.counters
         counters["batches"] += 1
         counters["publications"] += publications.count

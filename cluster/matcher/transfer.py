@@ -47,12 +47,15 @@ from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 2000
 """What one step may cost, in about microseconds of one core, so that a publication waits no longer than 3 ms."""
+EARNED_US, EARNED_US_MOST = 4, 20_000
+"""What each publication adds to the next step, and all of them together. An overloaded matcher takes a step only after
+a long turn of batches. With steps of a fixed size it would be slowest to hand over when it most needs the help."""
 SEND_US = 3
 SEND_BYTES_PER_US = 100
 TAKE_US = 7
 TAKE_BYTES_PER_US = 10
 """An entry, sent or taken; and one more for every so many bytes of its normal form. As measured, rounded up."""
-WINDOW_ENTRIES = 1024
+WINDOW_ENTRIES = 4096
 TELL_ENTRIES = 256
 """A source is told of so many at once; each time costs it as much as ten entries."""
 CHUNK_ENTRIES = 256
@@ -144,6 +147,7 @@ class GroupTransfer:
         self._unmarked = set(view.access_points)
         self._begun = False
         self._said = False
+        self._earned_us = 0
         self._departures: dict[int, OutgoingGroups] = {}
         self._arrivals: dict[int, IncomingGroups] = {}
         self.targets: dict[int, list[int]] = {}  # group that is sent from here -> its new holders
@@ -200,6 +204,10 @@ class GroupTransfer:
         """Take note that so many entries are in the target's index, so that as many more may be sent."""
         self._departures[target].flight -= count
 
+    def matched(self, publications: int) -> None:
+        """Record that the matcher has handled a batch of this size."""
+        self._earned_us = min(self._earned_us + EARNED_US * publications, EARNED_US_MOST)
+
     # What is done ------------------------------------------------------------------------------------------------
 
     def step(self, spent_us: int = 0) -> tuple[list[Instruction], bool]:
@@ -208,7 +216,8 @@ class GroupTransfer:
         spent_us: what else this step has cost already.
         """
         out: list[Instruction] = []
-        left = STEP_US - spent_us
+        left = STEP_US + self._earned_us - spent_us
+        self._earned_us = 0
         if self._begun:
             for target, departure in self._departures.items():
                 left = self._walk(target, departure, left, out)

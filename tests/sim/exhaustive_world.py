@@ -137,7 +137,9 @@ class Graph:
         self._drains: dict[int, list[Move]] = {}  # by the number of the roles
         self.story: list[str] | None = None  # what happens, while somebody wants to know
         self._patches = [
-            patch.multiple(transfer, WINDOW_ENTRIES=1, TELL_ENTRIES=1, CHUNK_ENTRIES=1, STEP_US=transfer.SEND_US),
+            patch.multiple(
+                transfer, WINDOW_ENTRIES=1, TELL_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
+            ),
             patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable, SWEEP_ENTRIES=1),
             patch.multiple(assembly, Role=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None),
         ]

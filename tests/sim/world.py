@@ -119,7 +119,12 @@ class World:
         self.plan = dataclasses.replace(draw_plan(self.rng), **SCENARIOS[scenario])
         if self.plan.copies:
             layers = msgspec.structs.replace(self.plan.config.layers, matcher_copies=self.rng.choice((1, 2, 2, 3)))
-            self.plan = dataclasses.replace(self.plan, config=msgspec.structs.replace(self.plan.config, layers=layers))
+            # One thing happens at a time, so with three times the matchers each phase takes longer.
+            former = self.plan.config.transitions
+            slower = {name: 5 * getattr(former, name) for name in ("slow_switch_ms", "prepare_timeout_ms")}
+            transitions = msgspec.structs.replace(former, wave_bytes=self.rng.choice((200, 1 << 20)), **slower)
+            config = msgspec.structs.replace(self.plan.config, layers=layers, transitions=transitions)
+            self.plan = dataclasses.replace(self.plan, config=config)
         if self.plan.output:
             config = msgspec.structs.replace(
                 self.plan.config, output=OutputSettings(path="output", all=self.plan.output_all)
@@ -184,7 +189,12 @@ class World:
 
         with (
             patch.multiple(
-                transfer, WINDOW_ENTRIES=WINDOW, TELL_ENTRIES=2, CHUNK_ENTRIES=2, STEP_US=2 * transfer.TAKE_US
+                transfer,
+                WINDOW_ENTRIES=WINDOW,
+                TELL_ENTRIES=2,
+                CHUNK_ENTRIES=2,
+                EARNED_US=0,
+                STEP_US=2 * transfer.TAKE_US,
             ),
             patch.multiple(matcher, SWEEP_ENTRIES=1, TICK_ENTRIES=1),
             patch.object(Matcher, "_sweep", seldom),

@@ -60,10 +60,14 @@ def test_a_cluster_starts_with_its_grid_and_reports_it():
     assert control.machine.gauges().items() >= {"matcher_partitions": 2, "matcher_copies": 2}.items()
 
 
-def test_a_copy_is_filled_in_waves_and_removed_in_one_step():
+def test_a_copy_is_filled_in_waves_of_bytes_and_removed_in_one_step():
     control = served(2, 1)
     plan = control.ask("plan", matcher_copies=2)
     assert plan["moves"] == {"0 -> 2": 2048, "1 -> 3": 2048}
+    for peer in (M0, M1):
+        control.machine._shared.records[peer].counters = {"subscription_bytes": 16 << 20}
+    assert control.ask("plan", matcher_copies=2)["view_changes_about"] == 4, "by wave_bytes"
+    assert control.ask("plan", matcher_copies=3)["view_changes_about"] == 8
     added = scaled(control, matcher_copies=2)
     assert (added["groups_moved"], len(added["steps"]), added["former_copies"], added["copies"]) == (
         KEY_GROUPS,

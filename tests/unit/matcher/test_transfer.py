@@ -145,6 +145,19 @@ def test_a_change_on_an_unmarked_lane_is_sent_on_and_one_behind_a_mark_is_not() 
     assert source.transfer.changed(5, change(12, moving), key_group(moving)) == []
 
 
+def test_the_publications_since_the_last_step_make_the_next_one_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "STEP_US", 10 * module.SEND_US)
+    monkeypatch.setattr(module, "EARNED_US_MOST", 90 * module.SEND_US)
+    source = Side(0)
+    source.put(*MOVES[:200])
+    source.mark(4)
+    counts = []
+    for publications in (5 * module.SEND_US, 0, 1_000_000):
+        source.transfer.matched(publications)
+        counts.append(len(copied(source.step()[0])))
+    assert counts == [10 + 5 * module.EARNED_US, 10, 100]
+
+
 def test_a_newcomer_among_the_access_points_is_not_waited_for() -> None:
     source = Side(0)
     source.put(MOVES[0])
