@@ -141,8 +141,7 @@ def _greatest(values: Column, contest: Column) -> Column:
     """Return for each unsigned value the greatest one of its contest."""
     greatest = np.zeros(len(values), values.dtype)
     np.maximum.at(greatest, contest, values)
-    own: Column = greatest[contest]
-    return own
+    return greatest[contest]
 
 
 def _seed(run: Run) -> int:
@@ -161,4 +160,5 @@ def _mixed(number: Bits) -> Bits:
     """Return 64 bits of which each depends on all bits of the number (the finaliser of SplitMix64)."""
     number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK
-    return number ^ number >> 31
+    mixed: Bits = number ^ number >> 31
+    return mixed
