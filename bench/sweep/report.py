@@ -1,0 +1,92 @@
+"""Turns rounds into results, and results into a table."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
+
+from autoscaler.speedup import karp_flatt
+from bench.sweep.size import Size
+from bench.sweep.trial import Round
+from cluster.messages import DATA_LAYERS
+
+SATURATED = 0.9
+"""The part of its core, or of its share of one, that the busiest slice must use for a result to count."""
+
+Results = dict[str, dict[str, Any]]
+"""By the name of a size, what the JSON has about it."""
+
+
+def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
+    """Return the results of each size, relative to the first."""
+    results: Results = {}
+    first = next(iter(rounds))
+    base = median(one.publications_per_second for one in rounds[first])
+    for size, own in rounds.items():
+        rates = [one.publications_per_second for one in own]
+        layer_us = {layer: median(one.layer_us[layer] for one in own) for layer in DATA_LAYERS}
+        speedup, growth = median(rates) / base, size.slices / first.slices
+        serial = karp_flatt(speedup, growth)
+        utilisation = median(one.publications_per_second * max(one.layer_us.values()) / 1e6 for one in own)
+        results[size.name] = {
+            "publications_per_second": round(median(rates)),
+            "range": [round(min(rates)), round(max(rates))],
+            "speedup": round(speedup, 3),
+            "efficiency": round(speedup / growth, 3),
+            "karp_flatt": None if serial is None else round(serial, 3),
+            "limiting_layer": max(layer_us, key=layer_us.__getitem__),
+            "layer_us": {layer: round(us, 3) for layer, us in layer_us.items()},
+            "total_us": {layer: round(median(one.total_us[layer] for one in own), 3) for layer in DATA_LAYERS},
+            "utilisation": round(utilisation, 3),
+            "saturated": utilisation >= SATURATED,
+            "notifications_per_publication": round(median(one.notifications_per_publication for one in own), 2),
+            "slices": size.slices,
+            "partitions": own[0].partitions,
+            "copies": own[0].copies,
+        }
+    return results
+
+
+def compare(results: Results, baseline: Results) -> None:
+    """Add to each size that the baseline has too the ratio of their capacities."""
+    for name in results.keys() & baseline.keys():
+        ratio = results[name]["publications_per_second"] / baseline[name]["publications_per_second"]
+        results[name]["against_baseline"] = round(ratio, 3)
+
+
+def label(method: str, share: float) -> str:
+    """Return what kind of result a method gives."""
+    if method == "projected":
+        return "projected from the busiest slice's processor time: one core a slice, no sockets"
+    if share < 1:
+        return f"measured with real processes at {share:g} of a core each, and scaled to whole cores"
+    return "measured with real processes"
+
+
+def table(document: Mapping[str, Any]) -> str:
+    """Return a sweep as Markdown, a table for each number of subscriptions."""
+    head = ["size", "publications/s", "range", "speed-up", "efficiency", "Karp-Flatt", "limit", "µs: CP, AP, M, EP"]
+    lines = []
+    for count, sweep in document["by_subscriptions"].items():
+        rows = [_row(name, result) for name, result in sweep["sizes"].items()]
+        rows += [_row(f"baseline {name}", result) for name, result in sweep.get("baseline", {}).items()]
+        lines += [f"{document['workload']}, {int(count):,} subscriptions; {document['result']}", ""]
+        lines += [f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows]]
+        lines.append("")
+    return "\n".join(lines)
+
+
+def _row(name: str, result: Mapping[str, Any]) -> list[str]:
+    against = f" ({result['against_baseline']:.2f} times the baseline)" if "against_baseline" in result else ""
+    return [
+        name,
+        f"{result['publications_per_second']:,}{against}",
+        "{:,} to {:,}".format(*result["range"]),
+        f"{result['speedup']:.2f}",
+        f"{result['efficiency']:.2f}",
+        "" if result["karp_flatt"] is None else f"{result['karp_flatt']:.2f}",
+        result["limiting_layer"].replace("_", " ")
+        + ("" if result["saturated"] else f", NOT SATURATED ({result['utilisation']:.2f})"),
+        ", ".join(f"{us:.2f}" for us in result["layer_us"].values()),
+    ]

@@ -1,0 +1,38 @@
+"""The size of a cluster, written as 2-1-4-2 or 2-1-4x2-2."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+_NUMBER = "([1-9][0-9]{0,2})"
+_SIZE = re.compile(f"{_NUMBER}-{_NUMBER}-(?:{_NUMBER}x)?{_NUMBER}-{_NUMBER}")
+
+
+class Size(NamedTuple):
+    """The slices of each layer, and the text that named them."""
+
+    name: str
+    connection_points: int
+    access_points: int
+    partitions: int
+    copies: int
+    exit_points: int
+
+    @property
+    def matchers(self) -> int:
+        """Matcher processes."""
+        return self.partitions * self.copies
+
+    @property
+    def slices(self) -> int:
+        """Processes of all four layers."""
+        return self.connection_points + self.access_points + self.matchers + self.exit_points
+
+
+def parse_size(text: str) -> Size:
+    """Return the size that a text names. Raises ValueError."""
+    found = _SIZE.fullmatch(text)
+    if found is None:
+        raise ValueError(f"{text!r} is not a size: write 1-1-4-1 for four matcher copies, 1-1-4x1-1 for partitions")
+    return Size(text, *(int(number or 1) for number in found.groups()))
