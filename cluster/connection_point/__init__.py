@@ -40,6 +40,7 @@
 
     notification_intake    from Deliver to the clients' queues, and Delivered back to the exit point
     queue/                 what waits for one client, and what happens when that is too much
+    notification_shares    splits a Deliver into each session's notifications
     notification_writer    from the queues to the sockets, as far as clients have credit
     valid/                 publications that are valid for a while, and how they are found
     initial_delivery       what is valid, to a new subscription, before what is published after it

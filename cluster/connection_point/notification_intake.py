@@ -11,6 +11,7 @@ here or from the outbox, so that nothing arrives after Done.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
 
@@ -19,6 +20,7 @@ import numpy as np
 from cluster.connection_point.conditions.audience import addressed, has_results, takes_results_only
 from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.notification_shares import shares
 from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.connection_point.records import Session
 from cluster.connection_point.shared import Shared
@@ -27,9 +29,6 @@ from cluster.connection_point.valid.initial import admitted
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns
-
-FIRST_RUN = bytes(4)
-"""The column `run` of a single notification."""
 
 _without_token = itemgetter(0, 1, 2)
 _token = itemgetter(3)
@@ -54,17 +53,9 @@ class NotificationIntake:
         self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
-        """Put each session's notifications into its queue; hold back the tokens of runs for which there is no room.
-
-        Plain Python on purpose: most shares are small, and vector work costs a microsecond a call.
-        """
+        """Put each session's notifications into its queue; hold back the tokens of runs for which there is no room."""
         run_of = columns.unpack(columns.UINT32, message.run)
         sequence_of = columns.unpack(columns.UINT64, message.sequence)
-        lengths = columns.unpack(columns.UINT32, message.lengths)
-        publication = columns.unpack(columns.UINT32, message.publication)
-        matches = columns.unpack(columns.UINT32, message.matches)
-        # With a single session all publications are its own, and stay in one piece.
-        payloads = columns.cut(message.payload, lengths) if len(message.sessions) > 4 else []
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)
         sessions = self._shared.sessions
@@ -72,86 +63,44 @@ class NotificationIntake:
         if doubles:
             self._shared.counters["duplicates"] += len(doubles)
         held: set[int] = set()
-        begin = first = 0
-        for number, count in zip(
-            columns.unpack(columns.UINT32, message.sessions),
-            columns.unpack(columns.UINT32, message.notifications),
-            strict=True,
-        ):
-            end = begin + count
-            last = first + 4 * sum(matches[begin:end])
+        for number, chunk, used, chosen in shares(message, names):
             session = sessions.get(number)
-            if session is not None:
-                chosen = publication[begin:end]
-                if count == len(lengths):
-                    used = list(range(len(names)))
-                    own_hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
-                    chunk = Chunk(names, message.run, message.sequence, message.lengths, *own_hits, message.payload)
-                elif count == 1:
-                    # Most shares: as below, without lists of one.
-                    place = chosen[0]
-                    used = [run_of[place]]
-                    chunk = Chunk(
-                        [names[used[0]]],
-                        FIRST_RUN,
-                        message.sequence[8 * place : 8 * place + 8],
-                        message.lengths[4 * place : 4 * place + 4],
-                        message.matches[4 * begin : 4 * end],
-                        message.numbers[first:last],
-                        payloads[place],
-                    )
-                else:
-                    runs = [run_of[place] for place in chosen]
-                    used = [0]
-                    if len(names) > 1:
-                        # A share names its own runs alone, counted from 0; they come in order.
-                        used = sorted(set(runs))
-                        own = {run: place for place, run in enumerate(used)}
-                        runs = [own[run] for run in runs]
-                    chunk = Chunk(
-                        [names[run] for run in used],
-                        columns.pack(columns.UINT32, runs),
-                        columns.pack(columns.UINT64, [sequence_of[place] for place in chosen]),
-                        columns.pack(columns.UINT32, [lengths[place] for place in chosen]),
-                        message.matches[4 * begin : 4 * end],
-                        message.numbers[first:last],
-                        b"".join([payloads[place] for place in chosen]),
-                    )
-                if session.durable is not None:
-                    # The runs of doubles too: their first copies may not be on disk.
-                    self._hold_until_stored(exit_point, message.runs, used, held)
-                    if session.durable.frozen:
-                        chunk = chunk.select(np.arange(0))  # its next home has it
-                    elif session.durable.marks is not None:
-                        before, chunk = chunk, session.durable.offered(chunk)
-                        if len(chunk) < len(before) and not session.admits(session.durable.last):
-                            self._hold(exit_point, session, session.durable.last, message.runs, used, held)
-                if session.subscriptions.shared_any and (session.durable is None or not session.durable.keeps_marks):
-                    chunk = self._groups.without_doubles(session, chunk, [place in doubles for place in chosen])
-                elif doubles and (session.durable is None or not session.durable.keeps_marks):
-                    chunk = self._without(doubles, exit_point, session, chunk, chosen, message.runs, run_of, held)
-                subscriptions = session.subscriptions
-                if subscriptions.closed_any and len(chunk):
-                    chunk = chunk.only(subscriptions.live)
-                if session.guard is not None and len(chunk):
-                    chunk = session.guard.admitted(chunk)
-                if session.durable is not None and len(chunk):
-                    self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
-                elif session.folds:
-                    session.rules.note(chunk.runs, self._shared.watermarks, self._shared.now_ms)
-                if session.context_filters is not None and len(chunk):
-                    chunk = session.context_filters.admitted(chunk)  # it may add hits, so `addressed` comes after it
-                if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
-                    chunk = addressed(session, chunk)
-                if subscriptions.initials and len(chunk):
-                    chunk = admitted(chunk, subscriptions.initials)
-                if session.folds and len(chunk):
-                    chunk, told = self._folds.take(session, chunk)
-                    if told is not None:
-                        self._queue(exit_point, session, told, message.runs, used, held)
-                if len(chunk):
-                    self._queue(exit_point, session, chunk, message.runs, used, held)
-            begin, first = end, last
+            if session is None:
+                continue
+            if session.durable is not None:
+                # The runs of doubles too: their first copies may not be on disk.
+                self._hold_until_stored(exit_point, message.runs, used, held)
+                if session.durable.frozen:
+                    chunk = chunk.select(np.arange(0))  # its next home has it
+                elif session.durable.marks is not None:
+                    before, chunk = chunk, session.durable.offered(chunk)
+                    if len(chunk) < len(before) and not session.admits(session.durable.last):
+                        self._hold(exit_point, session, session.durable.last, message.runs, used, held)
+            if session.subscriptions.shared_any and (session.durable is None or not session.durable.keeps_marks):
+                chunk = self._groups.without_doubles(session, chunk, [place in doubles for place in chosen])
+            elif doubles and (session.durable is None or not session.durable.keeps_marks):
+                chunk = self._without(doubles, exit_point, session, chunk, chosen, message.runs, run_of, held)
+            subscriptions = session.subscriptions
+            if subscriptions.closed_any and len(chunk):
+                chunk = chunk.only(subscriptions.live)
+            if session.guard is not None and len(chunk):
+                chunk = session.guard.admitted(chunk)
+            if session.durable is not None and len(chunk):
+                self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
+            elif session.folds:
+                session.rules.note(chunk.runs, self._shared.watermarks, self._shared.now_ms)
+            if session.context_filters is not None and len(chunk):
+                chunk = session.context_filters.admitted(chunk)  # it may add hits, so `addressed` comes after it
+            if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
+                chunk = addressed(session, chunk)
+            if subscriptions.initials and len(chunk):
+                chunk = admitted(chunk, subscriptions.initials)
+            if session.folds and len(chunk):
+                chunk, told = self._folds.take(session, chunk)
+                if told is not None:
+                    self._queue(exit_point, session, told, message.runs, used, held)
+            if len(chunk):
+                self._queue(exit_point, session, chunk, message.runs, used, held)
         done = [run for place, run in enumerate(message.runs) if place not in held] if held else message.runs
         if done:
             self._delivered.setdefault(exit_point, []).extend(map(_token, done))
@@ -204,7 +153,7 @@ class NotificationIntake:
         exit_point: int,
         session: Session,
         chunk: Chunk,
-        chosen: list[int],
+        chosen: Sequence[int],
         runs: list[tuple[str, int, int, int]],
         run_of: list[int],
         held: set[int],

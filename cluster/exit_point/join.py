@@ -18,7 +18,7 @@ import numpy as np
 
 from cluster.exit_point.shared_groups import chosen_hits, members_of
 from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Result, Run
-from cluster.wire.columns import U32, UINT32, Column, cut, ranges, starts, u32, unpack
+from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
 _I64 = np.dtype("<i8")
 
@@ -96,7 +96,7 @@ class _Publications:
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)
-        pieces = np.array(cut(self._payload, unpack(UINT32, self._lengths)), object)[self._source[places]].tolist()
+        pieces = pick(self._payload, self._lengths, self._source[places])
         return [b"".join(pieces[begin:end]) for begin, end in pairwise(bounds)]
 
 

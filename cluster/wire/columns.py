@@ -45,7 +45,7 @@ def u64(data: bytes) -> Column:
 def starts(counts: Column) -> Column:
     """Return where each group begins when groups of these sizes lie in a row; int64, one longer than counts."""
     result = np.zeros(len(counts) + 1, np.int64)
-    np.cumsum(counts, out=result[1:])
+    np.add.accumulate(counts, dtype=np.int64, out=result[1:])
     return result
 
 
@@ -109,3 +109,10 @@ def cut(payload: bytes, lengths: list[int]) -> list[bytes]:
     if len(lengths) == 1:
         return [payload[: lengths[0]]]
     return list(map(BytesIO(payload).read, lengths))  # twice as fast as slicing
+
+
+def pick(payload: bytes, lengths: bytes, chosen: Column) -> list[bytes]:
+    """Return the chosen slices of the payload, in any order and with repeats. `lengths` is a uint32 column."""
+    slices = np.fromiter(map(BytesIO(payload).read, array(UINT32, lengths)), object, len(lengths) // 4)
+    picked: list[bytes] = slices.take(chosen).tolist()
+    return picked
