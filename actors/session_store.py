@@ -217,7 +217,8 @@ class SessionStore:
                 )
             case SaveSession(session, state):
                 execute(
-                    "INSERT INTO sessions VALUES (?, ?, NULL) ON CONFLICT DO UPDATE SET state = excluded.state",
+                    "INSERT INTO sessions VALUES (?, ?, NULL) "
+                    "ON CONFLICT (session) DO UPDATE SET state = excluded.state",
                     (session, state),
                 )
             case Discard(session, upto):
@@ -235,7 +236,7 @@ class SessionStore:
                 )
                 self._database.executemany(
                     "INSERT INTO fold_records VALUES (?, ?, ?, ?, ?) "
-                    "ON CONFLICT DO UPDATE SET record = excluded.record",
+                    "ON CONFLICT (session, number, key, part) DO UPDATE SET record = excluded.record",
                     [(session, number, *record) for record in records],
                 )
             case RemoveFold(session, number):

@@ -32,6 +32,7 @@ from cluster.connection_point.journal import (
     RemoveWithdrawal,
     SaveDeliveries,
     SavedSession,
+    SaveFold,
     SaveMark,
     SaveSession,
     SaveSubscription,
@@ -236,3 +237,13 @@ def test_a_writer_that_fails_says_so_and_nothing_is_stored_after(tmp_path: Path)
     writer.write(Store(2, (SaveSession(1, b"x"),)))
     writer.close()
     assert said == []
+
+
+def test_upserts_name_their_columns_as_sqlite_before_3_35_requires(tmp_path):
+    store, statements = opened(tmp_path), []
+    store._database.set_trace_callback(statements.append)
+    store.write([SaveSession(7, b"one"), SaveFold(7, 0, [], [(b"key", 0, b"record")])])
+    store.close()
+    upserts = [statement for statement in statements if "ON CONFLICT" in statement]
+    assert len(upserts) == 2
+    assert all("ON CONFLICT (" in statement for statement in upserts)
