@@ -11,8 +11,12 @@ import os
 import re
 import socket
 import ssl
+from asyncio import FIRST_COMPLETED
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Any
 from weakref import WeakValueDictionary
 
 from cluster.client.tls import Tls, refused
@@ -26,6 +30,8 @@ EVERYWHERE = ("0.0.0.0", "::", "")
 """Hosts on which a server listens on all addresses of its machine."""
 REACHED_S = 5.0
 """A host that has not taken a connection by TLS within this time is given up, and the next one tried."""
+NEXT_ADDRESS_S = 0.25
+"""When one address of a name has not answered for this long, the next one is tried as well."""
 TLS_PATIENCE_S = 60.0
 HANDSHAKES = 32
 """TLS handshakes with one address that an event loop has underway. A thousand clients of one program take it some
@@ -38,6 +44,7 @@ Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
 moment is tried then."""
 Ways = tuple[list[Connector], Callable[[str], Connector]]
 """The connectors to the hosts of a URL; and what returns the one to an address that the broker names."""
+_AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 
 def whole_url(url: str) -> str:
@@ -215,11 +222,14 @@ class TcpConnector:
         """Open a connection for the protocol that the factory makes. Raises OSError."""
         loop = asyncio.get_running_loop()
         try:
-            if self.tls is None:
+            if self.tls is not None:
+                async with self._turn():
+                    return await self._by_tls(factory, self.tls)
+            if _is_ip(self.host):
                 transport, _ = await loop.create_connection(factory, self.host, self.port)
-                return transport
-            async with self._turn():
-                return await self._by_tls(factory, self.tls)
+            else:
+                transport, _ = await loop.create_connection(factory, sock=await _reached(self.host, self.port))
+            return transport
         except socket.gaierror as error:
             raise OSError(f"{self.host}: {error.strerror}") from error
 
@@ -244,19 +254,47 @@ class TcpConnector:
 
 
 async def _reached(host: str, port: int) -> socket.socket:
-    """Return a socket that is connected to one of the host's addresses. Raises OSError, which names all troubles."""
-    loop = asyncio.get_running_loop()
+    """Return a socket that is connected to one of the host's addresses. Raises OSError, which names all troubles.
+
+    The attempts overlap as in RFC 8305, so an address that does not answer only delays the next one. asyncio's
+    `happy_eyeballs_delay` would do the same, but uvloop does not accept it.
+    """
+    untried = deque(_interleaved(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)))
+    attempts: list[asyncio.Task[socket.socket]] = []
     troubles = []
-    for family, kind, protocol, _, found in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
-        opened = socket.socket(family, kind, protocol)
-        try:
-            opened.setblocking(False)
-            await loop.sock_connect(opened, found)
-            return opened
-        except OSError as error:
-            opened.close()
-            troubles.append(str(error))
-        except BaseException:
-            opened.close()
-            raise
-    raise OSError(", ".join(troubles))
+    try:
+        while untried or attempts:
+            if untried:
+                attempts.append(asyncio.create_task(_connected(untried.popleft())))
+            await asyncio.wait(attempts, timeout=NEXT_ADDRESS_S if untried else None, return_when=FIRST_COMPLETED)
+            for attempt in [one for one in attempts if one.done()]:
+                attempts.remove(attempt)
+                try:
+                    return attempt.result()
+                except OSError as error:
+                    troubles.append(str(error))
+        raise OSError(", ".join(troubles))
+    finally:
+        for attempt in attempts:
+            if not attempt.cancel() and not attempt.cancelled() and attempt.exception() is None:
+                attempt.result().close()
+
+
+def _interleaved(addresses: Iterable[_AddressInfo]) -> list[_AddressInfo]:
+    """Return the addresses with their families alternating, as a whole family may be unreachable."""
+    by_family: dict[int, list[_AddressInfo]] = {}
+    for address in addresses:
+        by_family.setdefault(address[0], []).append(address)
+    return [address for row in zip_longest(*by_family.values()) for address in row if address is not None]
+
+
+async def _connected(address: _AddressInfo) -> socket.socket:
+    family, kind, protocol, _, found = address
+    opened = socket.socket(family, kind, protocol)
+    try:
+        opened.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(opened, found)
+    except BaseException:
+        opened.close()
+        raise
+    return opened

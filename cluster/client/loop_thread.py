@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import CancelledError, Future
@@ -23,6 +24,7 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
+        self._pid = os.getpid()
         self._lock = threading.Lock()
         self._stopping = False
         """Nothing is handed to the loop any more, for nobody would run it."""
@@ -49,7 +51,11 @@ class LoopThread:
         return self._stopping
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine in the loop. Raises: ConnectionLostError when the loop has been stopped."""
+        """Start a coroutine in the loop. Raises: ConnectionLostError after `stop` and after a fork."""
+        if os.getpid() != self._pid:  # a child process has no copy of the thread, and would wait for ever
+            coroutine.close()
+            reason = f"the client belongs to process {self._pid}; call connect_sync again after a fork"
+            raise ConnectionLostError(reason, reason_code="forked")
         assert threading.current_thread() is not self._thread, "a blocking call inside the client's own thread"
         with self._lock:
             if self._stopping:
@@ -69,7 +75,9 @@ class LoopThread:
             raise
 
     def stop(self) -> None:
-        """End the loop and its thread, and wait for it."""
+        """End the loop and its thread, and wait for it. Does nothing in a child process."""
+        if os.getpid() != self._pid:
+            return
         with self._lock:
             if not self._stopping:
                 self._stopping = True

@@ -17,6 +17,7 @@ ALPN = "kittiwake"
 """So a browser that was led from another port of the same host to this one gets no connection."""
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
+_NOT_STRICT = range(78, 94)
 """Numbers of OpenSSL's reasons (X509_V_ERR_...) to refuse a certificate."""
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
 """By files and their times. Clients with the same files share one: the system's authorities take 31 ms and 830 kB."""
@@ -83,6 +84,11 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
         hint = "; `ca` names the file of an authority that is to be trusted"
     elif error.verify_code in _OTHER_NAME:
         hint = "; `server_name` says whose certificate it has to be"
+    elif error.verify_code in _NOT_STRICT:
+        hint = (
+            "; Python 3.13 and later check certificates strictly: an authority needs the extension "
+            "keyUsage=critical,keyCertSign, and `kittiwake tls new` makes certificates that pass"
+        )
     return TlsError(f"the certificate of {address} is refused: {error.verify_message.rstrip('.')}{hint}")
 
 

@@ -18,11 +18,11 @@ DAY = datetime.timedelta(days=1)
 class Authority:
     """A certificate authority. file: its own certificate, which clients are given as `ca`."""
 
-    def __init__(self, folder: Path, name: str = "ca") -> None:
+    def __init__(self, folder: Path, name: str = "ca", *, key_usage: bool = True) -> None:
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = _named(name)
-        builder = _builder(self._subject, self._subject, self._key, self._key, signs=True)
+        builder = _builder(self._subject, self._subject, self._key, self._key, signs=True, key_usage=key_usage)
         self.file = folder / f"{name}.pem"
         self.file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
@@ -71,10 +71,11 @@ def _builder(
     *,
     signs: bool = False,
     expired: bool = False,
+    key_usage: bool = True,
 ) -> x509.CertificateBuilder:
     """Return a certificate without its signature, with all that strict checks ask for."""
     now = datetime.datetime.now(datetime.UTC)
-    return (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
@@ -83,10 +84,10 @@ def _builder(
         .not_valid_before(now - 2 * DAY)
         .not_valid_after(now - DAY if expired else now + DAY)
         .add_extension(x509.BasicConstraints(ca=signs, path_length=None), critical=True)
-        .add_extension(_usage(signs=signs), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
     )
+    return builder.add_extension(_usage(signs=signs), critical=True) if key_usage else builder
 
 
 def _usage(*, signs: bool) -> x509.KeyUsage:

@@ -3,8 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
 
-from cluster.client.address import plain_ways
+import pytest
+
+from cluster.client import address
+from cluster.client.address import TcpConnector, plain_ways
+from cluster.client.tls import Tls, TlsError
+from tests.unit.client.certificates import Authority
 from tests.unit.conversation import conversation
 
 
@@ -19,3 +26,48 @@ async def test_who_listens_everywhere_is_reached_by_the_host_of_the_url() -> Non
         assert transport.get_extra_info("peername") == ("127.0.0.2", port)
         transport.close()
     server.close()
+
+
+@pytest.mark.parametrize("secure", [False, True])
+@conversation
+async def test_a_silent_address_of_a_name_does_not_hide_the_others(secure, tmp_path, monkeypatch):
+    loop = asyncio.get_running_loop()
+    authority = Authority(tmp_path)
+    context = authority.server("broker.example") if secure else None
+    server = await loop.create_server(asyncio.Protocol, "127.0.0.1", 0, ssl=context)
+    port = server.sockets[0].getsockname()[1]
+    sock_connect, silent = loop.sock_connect, []
+
+    async def resolve(*_, **__):
+        hosts = ("127.0.0.2", "127.0.0.3", "127.0.0.1")  # silent, refusing, listening
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
+
+    async def connect_socket(opened, address):
+        if address[0] == "127.0.0.2":
+            silent.append(opened)
+            await asyncio.Event().wait()
+        await sock_connect(opened, address)
+
+    monkeypatch.setattr(loop, "getaddrinfo", resolve)
+    monkeypatch.setattr(loop, "sock_connect", connect_socket)
+    monkeypatch.setattr(address, "NEXT_ADDRESS_S", 0.01, raising=False)
+    transport = await TcpConnector("broker.example", port, Tls(authority.file) if secure else None)(asyncio.Protocol)
+    assert transport.get_extra_info("peername") == ("127.0.0.1", port)
+    assert [opened.fileno() for opened in silent] == [-1], "the attempt that lost is closed"
+    transport.abort()
+    server.close()
+    await asyncio.sleep(0.01)
+
+
+@conversation
+async def test_an_authority_that_strict_checks_refuse_gets_a_hint(tmp_path):
+    authority = Authority(tmp_path, key_usage=False)
+    server = await asyncio.get_running_loop().create_server(
+        asyncio.Protocol, "127.0.0.1", 0, ssl=authority.server("127.0.0.1")
+    )
+    tls = Tls(authority.file)
+    tls.context().verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    with pytest.raises(TlsError, match=r"key usage.*Python 3\.13.*keyCertSign"):
+        await TcpConnector("127.0.0.1", server.sockets[0].getsockname()[1], tls)(asyncio.Protocol)
+    server.close()
+    await asyncio.sleep(0.01)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -234,3 +236,31 @@ def test_the_asynchronous_client_over_tcp_reconnects_to_another_host() -> None:
         assert isinstance(second.link.frames[-1], frames.Goodbye)
 
     asyncio.run(main())
+
+
+FORKS = """
+import os, signal, sys
+from cluster import connect_sync
+from cluster.errors import ConnectionLostError
+
+with connect_sync(sys.argv[1]) as client:
+    subscription = client.subscribe("n > 0")
+    if os.fork() == 0:
+        signal.alarm(60)
+        for call in (lambda: client.publish({"n": 1}), lambda: client.publish_many([{"n": 1}]), subscription.get):
+            try:
+                call()
+            except ConnectionLostError as error:
+                print(error.code, flush=True)
+        client.close()
+        os._exit(0)
+    assert os.wait()[1] == 0
+    client.publish({"n": 2})
+"""
+
+
+def test_a_forked_process_gets_an_error_and_leaves_the_parent_connected():
+    with serving() as server:
+        done = subprocess.run([sys.executable, "-c", FORKS, server.url], capture_output=True, text=True, check=True)
+        assert done.stdout.split() == ["forked"] * 3
+        assert [attributes for _, attributes in server.broker.link.publications()] == [{"n": 2}]
