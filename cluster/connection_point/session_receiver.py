@@ -10,6 +10,10 @@ steps:
 
 A crash here loses nothing that was promised: a session from opening on is found on disk, and for any other the former
 home sends its subscriptions again.
+
+A move that is given up ends with KeepSession, which may be lost. The receiver then repeats its answer until the former
+home sends KeepSession again, or has left the view. A connection point leaves only when it has no session any more, so
+in that case the session has moved elsewhere or ended, and the copy here is discarded.
 """
 
 from __future__ import annotations
@@ -273,11 +277,6 @@ class SessionReceiver:
 
     # Rounds and time ---------------------------------------------------------------------------------------------
 
-    @property
-    def underway(self) -> bool:
-        """Whether some session is about to move here."""
-        return bool(self._arrivals)
-
     def step(self) -> None:
         """Tell former homes of the sessions whose subscriptions are on disk here and held by the matchers."""
         for client_id, arrival in self._arrivals.items():
@@ -295,11 +294,14 @@ class SessionReceiver:
         self._answer(arrival.source, arrival.handover, client_id, word)
 
     def tick(self, now_ms: int) -> None:
-        """Send again what may have been lost; a receiver that knows nothing of the session says so."""
-        if self._shared.recovering:
+        """Send again what may have been lost, and discard the sessions whose former home has left."""
+        view = self._shared.view
+        if self._shared.recovering or view is None:
             return
-        for client_id, arrival in self._arrivals.items():
-            if arrival.held and not arrival.handed and now_ms - arrival.told_ms >= TELL_AGAIN_MS:
+        for client_id, arrival in list(self._arrivals.items()):
+            if arrival.source not in view.connection_points and not arrival.finishing:
+                self._forget(client_id, arrival)
+            elif arrival.held and not arrival.handed and now_ms - arrival.told_ms >= TELL_AGAIN_MS:
                 self._tell_held(client_id, arrival)
         if self._taken and now_ms - self._told_ms >= TELL_AGAIN_MS:
             self._tell_coordinator()

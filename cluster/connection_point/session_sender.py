@@ -91,12 +91,11 @@ class SessionSender:
         self._freezes = False
         self.frozen = False
         self._marks = Watermarks(0)
-        self._portion = 0  # in which the last end of a session is written
 
     @property
     def forgotten(self) -> bool:
         """Whether the end of every session is on disk, so that no later incarnation finds one."""
-        return self._journal.has(self._portion)
+        return self._journal.has(self._resident_sessions.last_end)
 
     @property
     def underway(self) -> bool:
@@ -147,7 +146,6 @@ class SessionSender:
 
     def ended(self, session: Session) -> None:
         """Take note that a session has ended here."""
-        self._portion = self._journal.present
         hand = self._hands.pop(session.client_id, None)
         if hand is not None and not self._freezes:
             self._tell_to_keep(hand)
@@ -253,7 +251,7 @@ class SessionSender:
         """Take the new home's answer; one to a former attempt is told to forget the session."""
         hand = self._hands.get(answer.client_id)
         if hand is None or hand.handover != answer.handover:
-            if answer.word == "held" and not (hand is not None and self._freezes):
+            if answer.word in ("held", "refused") and not (hand is not None and self._freezes):
                 self._tell(sender, KeepSession(answer.handover, answer.client_id))
             return
         if sender != hand.receiver:

@@ -13,12 +13,14 @@ and go, so that sessions change their home, and targets are taken back.
                 before what is live
 
 Clients are the SDK's pure half. `test_a_queue_out_of_order_is_noticed` and its neighbours break the machines, to see
-that this sees it.
+that this sees it. `python -m tests.properties.test_durable_world --seeds 2000 --first 10000` runs further seeds.
 """
 
 from __future__ import annotations
 
+import argparse
 import random
+import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -251,6 +253,7 @@ class World:
         self.durable = config.durable
         self.aged = False  # sessions that had moved have forgotten what they were offered elsewhere
         self.assembly = Assembly(config, self._output)
+        self.assembly.stopper = self._stop
         self.settle()
         self.publishers: list[Publisher] = []
         self.subscribers = [
@@ -267,6 +270,14 @@ class World:
         wire = self.wires.get(connection)
         if wire is not None:
             wire.down.append(data)
+
+    def _stop(self, peer: Peer, incarnation: int) -> None:
+        """A process is ended, and its sockets with it."""
+        if self.assembly.incarnations.get(peer) == incarnation:
+            for wire in self.wires.values():
+                if wire.peer == peer:
+                    wire.down.append(None)
+        self.assembly.stop(peer, incarnation)
 
     def hang_up(self, wire: Wire) -> None:
         if self.wires.pop(wire.number, None) is not None:
@@ -508,7 +519,7 @@ def machine_of(world: World, peer: Peer) -> ConnectionPoint:
     return machine
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [*range(SEEDS), 52, 102, 315])
 def test_a_random_history(seed: int) -> None:
     World(seed).run()
 
@@ -593,3 +604,23 @@ def test_marks_that_end_too_early_are_noticed() -> None:
 def test_a_missing_flag_is_noticed() -> None:
     with patch.object(DeliveryProgress, "_portion", lambda _, entries: FramePortion(entries, [False] * len(entries))):
         assert caught()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Run seeds of the durable world, and list those that fail.")
+    parser.add_argument("--seeds", type=int, default=100, help="how many")
+    parser.add_argument("--first", type=int, default=SEEDS, help="the first one")
+    arguments = parser.parse_args()
+    failed = 0
+    for seed in range(arguments.first, arguments.first + arguments.seeds):
+        try:
+            World(seed).run()
+        except AssertionError as error:
+            failed += 1
+            print(f"seed {seed}: {error}", flush=True)
+    print(f"{failed} of {arguments.seeds} seeds failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -19,6 +19,8 @@ class ResidentSessions:
     def __init__(self, config: Config) -> None:
         self.journal = Journal()
         self.room = SharedRoom()
+        self.last_end = 0
+        """The journal's portion that removes the session that ended last, or the copy that was discarded last."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -86,6 +88,7 @@ class ResidentSessions:
         del known[session.client_id]
         session.end()
         self.journal.write(EndSession(session.number))
+        self.last_end = self.journal.present
 
     def count_anew(self) -> None:
         """Let sessions keep their marks for the whole time again, as a recovery begins (`marks.py`)."""

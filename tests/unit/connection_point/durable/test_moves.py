@@ -28,7 +28,7 @@ from cluster.messages import (
     Relay,
 )
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.test_cluster import crash, durable, publish, take, until
+from tests.unit.connection_point.durable.test_cluster import crash, durable, gauge, publish, take, until
 from tests.unit.conversation import conversation
 
 LEAVER, OTHER = Peer(CONNECTION_POINT, 1), Peer(CONNECTION_POINT, 0)
@@ -163,6 +163,46 @@ async def test_another_takes_the_session_when_the_one_that_was_asked_has_left_as
         for client_id in ("a", "b"):
             async with durable(local, client_id) as client:
                 assert await take(await client.take_up(0), 4) == [(n, False) for n in range(1, 5)]
+
+
+@asynccontextmanager
+async def abandoned_copy(local):
+    """Yield when the other connection point has a copy of the session, the move is given up, and it was not told."""
+    async with durable(local, connection_point=1) as client:
+        await client.subscribe("n > 0")
+    tap = Tap(local)
+    tap.lost = LEAVER.slot
+    operation = await local.admin.scale(connection_points=1, wait=False)
+    await until(lambda: tap.dropped)
+    tap.at[KeepSession] = lambda: False
+    await local.admin.abort()
+    await local.admin.wait(operation["number"])
+    await until(lambda: not tap.at)
+    async with durable(local, connection_point=1) as client:
+        await client.close(end_session=True)
+    assert gauge(local, "durable_arriving") == 1
+    yield tap
+
+
+def stored_sessions(local):
+    return sum(len(disk.read().sessions) for disk in local._assembly.session_disks.values())
+
+
+@conversation
+async def test_the_copy_of_an_abandoned_move_is_discarded_when_its_source_has_left():
+    async with LocalCluster(connection_points=2) as local, abandoned_copy(local):
+        await local.admin.scale(connection_points=1)
+        await until(lambda: gauge(local, "durable_arriving") == stored_sessions(local) == 0)
+
+
+@conversation
+async def test_the_copy_of_an_abandoned_move_does_not_keep_its_holder_from_leaving():
+    async with LocalCluster(connection_points=2) as local, abandoned_copy(local) as tap:
+        operation = await local.admin.replace("connection_point", OTHER.slot, wait=False)
+        await until(lambda: local._assembly.roles[OTHER].machine.parts.client_departure.moving is not None)
+        tap.lost = -1
+        assert (await local.admin.wait(operation["number"]))["state"] == "done"
+        assert stored_sessions(local) == 0
 
 
 async def crashed(peer: Peer, at: type) -> None:
