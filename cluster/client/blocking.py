@@ -5,7 +5,8 @@ the program does something else. Everything here may be called from any thread; 
 
 Crossing from thread to thread costs some 50 µs, so things cross in batches: a stream takes all that is queued at
 once and hands it out piece by piece, and `publish_many` packs in the caller's thread and passes on whatever has
-gathered while the last batch was taken. In a durable session such a batch is acknowledged as a whole.
+gathered while the last batch was taken. A durable session still acknowledges each notification by itself: the
+stream reports to the loop what it has handed out, without waiting.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ T = TypeVar("T")
 StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256
-"""Notifications that a stream takes over at once; they count as consumed from then on."""
+"""Notifications that a stream takes over at once. Outside a durable session they count as consumed from then on."""
 
 
 def connect_sync(
@@ -345,6 +346,9 @@ class BlockingStream(Generic[StreamT]):
         self._thread = thread
         self._stream = stream
         self._taken: deque[Notification] = deque()
+        self._unreported: deque[Notification] = deque()
+        """Notifications of a durable session that the program got, until the loop has recorded that."""
+        self._report_due = False
 
     @property
     def dropped(self) -> Mapping[str, int]:
@@ -380,19 +384,48 @@ class BlockingStream(Generic[StreamT]):
                 # The loop is gone; what it had queued is read without it.
                 self._thread.stop()
                 self._taken.extend(self._stream._rest())
-        return self._taken.popleft() if self._taken else None
+        if not self._taken:
+            return None
+        notification = self._taken.popleft()
+        if notification.position:
+            self._hand(notification)
+        return notification
+
+    def _hand(self, notification: Notification) -> None:
+        """Have the loop record that the program gets this notification, before any later call of the program."""
+        self._unreported.append(notification)
+        if self._report_due and not notification.redelivered:
+            return
+        self._report_due = True
+        with contextlib.suppress(ConnectionLostError):  # the client is closed, so the notification comes again
+            if notification.redelivered:
+                self._thread.run(self._report())  # the broker must know before the program can crash on it
+            else:
+                self._thread.submit(self._report())
+
+    async def _report(self) -> None:
+        self._report_due = False
+        while self._unreported:
+            self._stream._came_back()
+            self._stream._hand((self._unreported.popleft(),))
 
     def close(self) -> None:
         """End the stream and throw away what is queued."""
+        unread = [notification for notification in self._taken if notification.position]
         self._taken.clear()
+
+        async def close_stream() -> None:
+            self._stream._queue.extendleft(reversed(unread))  # they still hold their credit
+            await self._stream.close()
+
         try:
-            self._thread.run(self._stream.close())
+            self._thread.run(close_stream())
         except ConnectionLostError:
             return  # the client is closed, and the stream with it
 
     async def _take(self, timeout_s: float | None) -> list[Notification]:
         async with asyncio.timeout(timeout_s):
-            return await self._stream.take(TAKE_MAX)
+            return await self._stream._take_out(TAKE_MAX)
 
     def __enter__(self) -> Self:
         return self

@@ -177,6 +177,8 @@ class Delivery:
         assert self.wide is None, "a client-wide stream is open"
         self.wide = inbox
         self._stale = True
+        if self.positions is not None:
+            self.durable.collect(inbox)
 
     def abandon(self) -> None:
         """Forget every inbox, at the end of the client; what lies in them may still be taken."""

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
 from cluster.client.inbox import Inbox
+from cluster.client.notification import Notification
 from cluster.errors import KittiwakeError
 
 if TYPE_CHECKING:
@@ -93,6 +94,22 @@ class DurableInboxes:
             inbox.returned = inbox.returned or deque()
             self._heirs.append((inbox, numbers))
         self._hand_on(former, numbers, inbox)
+
+    def collect(self, wide: Inbox) -> None:
+        """Move everything that is unread to the client-wide stream, in the order of positions.
+
+        The backlog of a resumed session arrives right after the login, so often before that stream is opened.
+        """
+        unread: dict[int, Notification] = {}
+        for inbox in self._delivery.inboxes:
+            for notification in inbox.queue:
+                notification._holders -= id(notification) in unread
+                unread[id(notification)] = notification
+            inbox.queue.clear()
+            inbox.head = None
+        # What is left of a session that has ended comes first: the positions of its successor begin again.
+        current = self._delivery.positions
+        wide.queue.extend(sorted(unread.values(), key=lambda one: (one._positions is current, one.position)))
 
     def _hand_on(self, former: Inbox, numbers: Collection[int], inbox: Inbox) -> None:
         """Move what lies in `former` for these subscriptions to the inbox, in the order of positions."""

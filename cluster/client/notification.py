@@ -176,8 +176,9 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         self._of_session().acknowledge(self.position, upto=upto)
 
     async def refuse(self) -> None:
-        """Ask for this again: it comes flagged, before what is new, and after `max_deliver` times it goes to the
-        dead letters. Nothing happens where it is acknowledged. Raises: as `ack`."""
+        """Ask for this again. It comes flagged: at once the first time, then after a delay that doubles
+        from 0.1 to 60 s, during which later notifications go on. After `max_deliver` deliveries it goes to the dead
+        letters. Nothing happens where it is acknowledged. Raises: as `ack`."""
         self._of_session().refuse(self.position)
         self._holders = 0  # that the stream goes on does not settle it
 

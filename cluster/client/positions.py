@@ -10,6 +10,9 @@ Each notification has a position. From its arrival until it is settled it is *ou
 Reports are cumulative up to the first outstanding position, and name single positions above that. A connection that
 ends may have lost reports, so the next one begins with all of them. Therefore nothing that the application was done
 with comes twice to the same program.
+
+Reports also name the outstanding notifications that the application has seen, once for each time that it got them.
+Only these count towards `max_deliver`. A lost report is not repeated, as counting too few is the safe error.
 """
 
 from __future__ import annotations
@@ -44,6 +47,8 @@ class Positions:
         self._above: set[int] = set()  # settled, above what was the first outstanding position at the last report
         self._singles: list[int] = []  # of them, not reported on this connection
         self._refused: list[int] = []  # not reported
+        self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
+        self._handed: set[int] = set()  # outstanding, seen, and not reported as seen
         self._reported = 0
         self.lying = 0
         """Notifications in the state of that name."""
@@ -65,7 +70,7 @@ class Positions:
     @property
     def at_rest(self) -> bool:
         """Whether nothing lies here unread and nothing is to be reported, until more comes."""
-        return not (self.lying or self._singles or self._refused or self.upto > self._reported)
+        return not (self.lying or self._singles or self._refused or self._handed or self.upto > self._reported)
 
     def connecting(self) -> None:
         """Begin a connection: whatever was reported may have been lost."""
@@ -79,6 +84,8 @@ class Positions:
         state = self._outstanding.get(position)
         if state is not None:
             self._set(position, "lying")
+            if state != "lying":
+                self._seen.discard(position)
             return state != "lying"
         if position <= self._highest:
             if position > self.upto:
@@ -94,6 +101,12 @@ class Positions:
     def _set(self, position: int, state: State) -> None:
         self.lying += (state == "lying") - (self._outstanding[position] == "lying")
         self._outstanding[position] = state
+
+    def hand(self, position: int) -> None:
+        """Record that the application gets a notification. Getting it from several streams counts once."""
+        if position in self._outstanding and position not in self._seen:
+            self._seen.add(position)
+            self._handed.add(position)
 
     def took(self, position: int, *, again: bool = False) -> None:
         """Note that the application has taken a notification; settles it, unless acknowledging is manual.
@@ -128,6 +141,7 @@ class Positions:
         self._check()
         if self._outstanding.get(position) in ("taken", "lying"):
             self._set(position, "refused")
+            self.hand(position)
             self._refused.append(position)
             self.changed()
 
@@ -139,10 +153,15 @@ class Positions:
         """Forget refused notifications that the broker will not bring again."""
         for position in positions:
             if self._outstanding.get(position) != "lying":
-                self._outstanding.pop(position, None)
+                self._remove(position)
+
+    def _remove(self, position: int) -> State | None:
+        self._seen.discard(position)
+        self._handed.discard(position)
+        return self._outstanding.pop(position, None)
 
     def _settle(self, position: int) -> None:
-        state = self._outstanding.pop(position, None)
+        state = self._remove(position)
         if state is None:
             return
         self.lying -= state == "lying"
@@ -166,8 +185,9 @@ class Positions:
         singles = [one for one in self._singles if one > upto]
         self._singles = []
         refused, self._refused = self._refused, []
-        if singles or refused:
-            frames.append(encode_frame(Settle(_column(singles), _column(refused))))
+        handed, self._handed = sorted(self._handed), set()
+        if singles or refused or handed:
+            frames.append(encode_frame(Settle(_column(singles), _column(refused), _column(handed))))
         return frames
 
     def check(self) -> None:
@@ -175,6 +195,7 @@ class Positions:
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.lying == list(self._outstanding.values()).count("lying")
         assert all(one <= self._highest for one in self._above)
+        assert self._handed | self._seen <= self._outstanding.keys()
         assert not self._above & self._outstanding.keys()
         assert set(self._singles) - self._above <= set(range(self.upto + 1))
 

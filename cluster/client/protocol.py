@@ -164,6 +164,7 @@ class ClientProtocol:
                 hello,
                 durable=True,
                 durable_folds=True,
+                reports_handed=True,
                 expires_s=self.durable.expires_s,
                 max_deliver=self.durable.max_deliver,
                 session=self._session or 0,

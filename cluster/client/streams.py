@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import abc
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
 
@@ -83,7 +83,7 @@ class Stream(abc.ABC):
             await self._arrival()
         notification = queue.popleft()
         if notification.position:
-            self._hand(notification)
+            self._hand((notification,))
             return notification
         # Delivery.took, inlined: a fifth of the whole path.
         notification._holders -= 1
@@ -101,6 +101,12 @@ class Stream(abc.ABC):
         """
         if limit < 1:
             raise ValueError(f"limit is {limit}, at least 1 is needed")
+        taken = await self._take_out(limit)
+        self._hand([notification for notification in taken if notification.position])
+        return taken
+
+    async def _take_out(self, limit: int) -> list[Notification]:
+        """Remove notifications from the queue as `take` does. Those of a durable session still need `_hand`."""
         if self._handed:
             self._came_back()
         queue = self._queue
@@ -112,21 +118,27 @@ class Stream(abc.ABC):
         delivery = self._delivery
         taken = [queue.popleft() for _ in range(min(limit, len(queue)))]
         for notification in taken:
-            if notification.position:
-                self._hand(notification)
-            else:
+            if not notification.position:
                 delivery.took(notification)
         if delivery.taken >= delivery.report_at:
             self._client._flush_soon()
         return taken
 
-    def _hand(self, notification: Notification) -> None:
-        """Note that the application gets a notification of a durable session."""
-        positions = notification._positions
-        if positions is not None and positions.manual:
-            self._delivery.took(notification)
-        else:
-            self._handed.append(notification)
+    def _hand(self, notifications: Iterable[Notification]) -> None:
+        """Record that the application gets these notifications of a durable session."""
+        redelivered = False
+        for notification in notifications:
+            positions = notification._positions
+            assert positions is not None, "a position without a durable session"
+            positions.hand(notification.position)
+            redelivered = redelivered or notification.redelivered
+            if positions.manual:
+                self._delivery.took(notification)
+            else:
+                self._handed.append(notification)
+        if redelivered:
+            # It may be what crashed the last program, and then there is no later chance to report.
+            self._client._report_now()
 
     def _came_back(self) -> None:
         """Acknowledge what the application got before, as it asks for more."""

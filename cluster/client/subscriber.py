@@ -199,7 +199,8 @@ class SubscribingClient(ClientBase):
     def notifications(self) -> Notifications:
         """Open the stream of everything that this client receives.
 
-        While it is open, notifications go to it and not to the subscriptions' own streams.
+        While it is open, notifications go to it and not to the subscriptions' own streams. In a durable session it
+        begins with everything that is unread, including the backlog of the subscriptions in `held`.
         Raises: RuntimeError when one is open already; ConnectionLostError.
         """
         self._check_open()
@@ -209,6 +210,7 @@ class SubscribingClient(ClientBase):
         self._protocol.read_all()
         self._protocol.delivery.open_wide(stream._inbox)
         self._streams[stream._inbox] = stream
+        self._flush_soon()
         return stream
 
     async def _open(
@@ -363,7 +365,9 @@ class SubscribingClient(ClientBase):
             self._acknowledging = asyncio.get_running_loop().call_soon(self._report_now)
 
     def _report_now(self) -> None:
-        self._acknowledging = None
+        if self._acknowledging is not None:
+            self._acknowledging.cancel()
+            self._acknowledging = None
         self._protocol.report_consumed()
         self._flush()
 

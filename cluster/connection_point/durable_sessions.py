@@ -42,7 +42,7 @@ from cluster.wire import columns, frames
 
 class DurableSessions:
     """All that happens to durable sessions but deliveries. _unregistered: restored sessions, whose subscriptions the
-    matchers may not know."""
+    matchers may not know. _retrying: by number, sessions in which refused notifications may wait for their retry."""
 
     def __init__(
         self,
@@ -67,6 +67,7 @@ class DurableSessions:
         self._client_departure = client_departure
         self._validity = validity
         self._unregistered: list[Session] = []
+        self._retrying: dict[int, DurableSession] = {}
 
     def restore(self, recovered: Recovered) -> None:
         """Take over the sessions that an earlier incarnation of this slot has left on disk."""
@@ -134,7 +135,13 @@ class DurableSessions:
         number = self._sessions.number()
         session.publications.key = client_key(self._shared.slot, number)
         self._publication_intake.begin(number, session)
-        durable.attach(window, hello.instance, expires_s=hello.expires_s, max_deliver=hello.max_deliver)
+        durable.attach(
+            window,
+            hello.instance,
+            expires_s=hello.expires_s,
+            max_deliver=hello.max_deliver,
+            reports_handed=hello.reports_handed,
+        )
         self._folds.tell_failures(session)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
@@ -184,15 +191,19 @@ class DurableSessions:
         self._changes.close_all(session)
 
     def settle(self, session: Session, frame: frames.Settle) -> None:
-        """Note which notifications the client has acknowledged and which it refuses. Raises Refusal."""
+        """Record which notifications the client has acknowledged, handed out and refused. Raises Refusal."""
         durable = session.durable
         if durable is None:
             raise Refusal("malformed", "Settle in a session that is not durable")
-        if len(frame.acknowledged) % 8 or len(frame.refused) % 8:
+        packed = frame.acknowledged, frame.handed, frame.refused
+        if any(len(column) % 8 for column in packed):
             raise Refusal("malformed", "the columns of Settle are not of uint64")
-        acknowledged = columns.unpack(columns.UINT64, frame.acknowledged)
-        if not durable.acknowledge(acknowledged) or not durable.refuse(columns.unpack(columns.UINT64, frame.refused)):
+        acknowledged, handed, refused = (columns.unpack(columns.UINT64, column) for column in packed)
+        now_ms = self._shared.now_ms
+        if not (durable.acknowledge(acknowledged) and durable.count_handed(handed) and durable.refuse(refused, now_ms)):
             raise Refusal("malformed", "Settle names a position that was never sent")
+        if durable.has_delayed:
+            self._retrying[durable.number] = durable
         session.stalled_ms = None
         self._shared.touched[durable.number] = session
 
@@ -228,7 +239,15 @@ class DurableSessions:
             for durable in self._resident_sessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
-    def expire(self) -> None:
+    def tick(self) -> None:
+        """Retry refused notifications that are due, and end expired sessions."""
+        for number, durable in list(self._retrying.items()):
+            durable.retry_due(self._shared.now_ms)
+            if not durable.has_delayed:
+                del self._retrying[number]
+        self._expire()
+
+    def _expire(self) -> None:
         """End the sessions that have been without a connection for too long, and those of users that were removed."""
         if self._shared.view is None:
             return  # nothing can be sent to the matchers yet

@@ -207,7 +207,7 @@ class ConnectionPoint:
         parts.publication_intake.tick(former_ms)
         parts.authentication.tick()
         parts.connections.check(former_ms)
-        parts.durable_sessions.expire()
+        parts.durable_sessions.tick()
         parts.client_departure.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)

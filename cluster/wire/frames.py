@@ -99,6 +99,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     durable_folds:  the same for a durable session.
     moving:         the client comes after Move, and still has its former session; see MoveOver.
     shared_rules:   the client can read the results of a shared rule (`results.py`).
+    reports_handed: the client of a durable session sends `Settle.handed`, which alone counts towards max_deliver.
     """
 
     version: int
@@ -115,6 +116,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     durable_folds: bool = False
     moving: bool = False
     shared_rules: bool = False
+    reports_handed: bool = False
 
     def __repr__(self) -> str:
         """Leave the password out, as this may stand in a log."""
@@ -233,11 +235,13 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
     acknowledged: uint64, positions of those that it is done with, in any order.
     refused:      uint64, positions of those that are to come again, flagged as redelivered, at most `max_deliver`
                   times.
+    handed:       uint64, positions of those that the application has got once more, and has not acknowledged.
     Positions that are settled already are ignored.
     """
 
     acknowledged: bytes
     refused: bytes
+    handed: bytes = b""
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 import struct
 from functools import partial
+from itertools import accumulate
 
 import msgpack
 import numpy as np
@@ -142,7 +143,7 @@ def test_reporting_what_was_not_sent_is_refused() -> None:
     assert not home.session.consume(3)
     assert not home.session.consume(-1)
     assert not home.session.acknowledge([3])
-    assert not home.session.refuse([3])
+    assert not home.session.refuse([3], 0)
     assert home.session.consume(2)
 
 
@@ -192,15 +193,16 @@ def test_what_is_refused_comes_again_first_and_in_the_end_is_dead() -> None:
     home.session.push(chunk(1, 5))
     home.sync()
     home.take()
-    assert home.session.refuse([2, 1])
+    assert home.session.refuse([2, 1], 0)
     assert home.take() == []
     home.sync()
     assert home.take() == [(1, True), (2, True)]
     home.session.acknowledge([1])
-    home.session.refuse([2])
+    home.session.refuse([2], 0)
+    home.session.retry_due(100)
     home.sync()
     assert home.take() == [(2, True), (4, False)]
-    home.session.refuse([2])
+    home.session.refuse([2], 0)
     (told,) = home.session.take_drops()
     assert told == Dropped("max_deliver", 1, [(0, 1)], struct.pack("<Q", 2))
     home.sync()
@@ -213,15 +215,37 @@ def test_what_is_refused_comes_again_first_and_in_the_end_is_dead() -> None:
     assert home.session.take_counts() == (0, 0)
 
 
-def test_reconnecting_too_often_makes_dead_letters_too() -> None:
-    home = Home(Durable(max_deliver=2))
+def test_the_delay_after_a_refusal_doubles_up_to_its_limit() -> None:
+    home = Home()
+    home.attach(1)
     home.session.push(chunk(1, 2))
+    home.sync()
+    times = []
+    for now_ms in range(0, 230_000, 100):
+        home.session.retry_due(now_ms)
+        home.sync()
+        while sent := home.take():
+            assert sent == [(1, bool(times))], "it keeps its place in the window"
+            times.append(now_ms)
+            home.session.refuse([1, 1], now_ms)
+            home.sync()
+            home.session.check()
+    assert times == [0, 0, *accumulate([100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 51_200, 60_000, 60_000])]
+    home.session.acknowledge([1])
+    home.sync()
+    assert home.take() == [(2, False)]
+    assert not home.session.has_delayed
+
+
+def test_a_client_that_reports_nothing_has_seen_the_first_unacknowledged_notification() -> None:
+    home = Home(Durable(max_deliver=2))
+    home.session.push(chunk(1, 3))
     for _ in range(2):
-        home.attach(1)
+        home.attach(3)
         home.take()
         home.session.detach(0)
-    home.attach(2)
-    assert home.take() == [(2, False)]
+    home.attach(3)
+    assert home.take() == [(2, True), (3, True)]
     assert [drop.reason for drop in home.session.take_drops()] == ["max_deliver"]
 
 
@@ -457,6 +481,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             home.round()
             home.stored(rng.choice([None, 1]))
         elif operation < 0.6:
+            session.retry_due(rng.choice([0, 60_000]))
             note(home.take())
         elif operation < 0.7 and underway:
             # A client does not report what it wants again.
@@ -472,7 +497,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             underway = [one for one in underway if one not in chosen]
         elif operation < 0.8 and underway and connected:
             chosen = rng.sample(underway, 1)
-            assert session.refuse(chosen)
+            assert session.refuse(chosen, 0)
             refused.update(chosen)
             underway = [one for one in underway if one not in chosen]
         elif 0.8 < operation < 0.83 and connected and not closed:

@@ -17,8 +17,8 @@ The promises follow from what has to be on disk first:
 
 So after a crash of the connection point everything is there that was Delivered. At most a window of notifications may
 have been sent without the disk saying so. These are the first unsettled ones, as notifications are sent in order and
-refused ones go first. They count as delivered once, and are flagged when they are sent again. So nothing comes twice
-without the flag, and no more than a window comes twice.
+refused ones go first. They are flagged when they are sent again. So nothing comes twice without the flag, and no more
+than a window comes twice.
 
 In reading order; each file uses only those above it:
 

@@ -2,6 +2,9 @@
 
 Notifications are sent in the order of their positions, but refused ones first. When a notification is settled or
 refused, its place in the client's window is free again as soon as that is on disk; `Freed` is what waits for the disk.
+
+A notification that is refused repeatedly is retried after a delay that doubles. It keeps its place in the window
+meanwhile, so a client that refuses everything slows publishers down like one that reads nothing.
 """
 
 from __future__ import annotations
@@ -14,6 +17,9 @@ from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import FramePortion, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.guard import Guard, fingerprint
+
+RETRY_MS, RETRY_MS_MAX = 100, 60_000
+"""The delay after the second refusal of a notification, and the longest one. 20 deliveries then take 10 minutes."""
 
 
 class Freed(NamedTuple):
@@ -38,7 +44,9 @@ class DeliveryProgress:
     sent:          the highest position ever sent.
     ready:         positions to be sent, in this order; settled ones are passed over.
     flight:        position -> bytes, of what is underway.
-    deliveries:    position -> how often it was delivered and not acknowledged. counted: that is still to be written.
+    delayed:       position -> time of the retry in ms, for those in `flight` that were refused.
+    deliveries:    position -> how often the client's program has seen it; 0 if it may only have reached the client.
+                   These are flagged when they are sent again. counted: that is still to be written.
     _connection:   the number of the connection, so that what a former one has freed is ignored.
     _used:         places of the window that are taken: by what is underway, and by what is settled but not yet on disk;
                    _used_bytes: their bytes.
@@ -56,6 +64,7 @@ class DeliveryProgress:
         self.sent = 0
         self.ready: deque[int] = deque()
         self.flight: dict[int, int] = {}
+        self.delayed: dict[int, int] = {}
         self.deliveries: dict[int, int] = {}
         self.counted = False
         self._connection = 0
@@ -79,6 +88,7 @@ class DeliveryProgress:
         self.is_open = self._opens = False
         underway = sorted(self.flight)
         self.flight.clear()
+        self.delayed.clear()
         self._refused = []
         self._used = self._used_bytes = self._freed = self._freed_bytes = 0
         self.ready.clear()
@@ -151,15 +161,34 @@ class DeliveryProgress:
         """Tell whether the client may have had this notification."""
         return position in self.flight or position in self.deliveries
 
-    def count(self, position: int) -> int:
-        """Count a delivery that was not acknowledged; return how many there were of this notification."""
+    def flag(self, position: int) -> None:
+        """Record that a notification may have reached the client."""
         self.sent = max(self.sent, position)
-        self.deliveries[position] = self.deliveries.get(position, 0) + 1
+        self.deliveries.setdefault(position, 0)
         self.counted = True
-        return self.deliveries[position]
 
-    def refuse(self, position: int) -> None:
-        """Send a notification again that the client has refused, when that is on disk."""
+    def count(self, position: int) -> None:
+        """Record that the client's program has seen a notification once more."""
+        self.flag(position)
+        self.deliveries[position] += 1
+
+    def refuse(self, position: int, now_ms: int) -> None:
+        """Schedule the retry of a refused notification. The first retry is immediate."""
+        deliveries = self.deliveries[position]
+        if deliveries <= 1:
+            self._retry(position)
+        else:
+            doubled_ms = RETRY_MS << min(deliveries - 2, 32)
+            self.delayed[position] = now_ms + min(doubled_ms, RETRY_MS_MAX)
+
+    def retry_due(self, now_ms: int) -> bool:
+        """Retry the refused notifications whose delay is over; return whether there were any."""
+        due = [position for position, due_ms in self.delayed.items() if due_ms <= now_ms]
+        for position in due:
+            self._retry(position)
+        return bool(due)
+
+    def _retry(self, position: int) -> None:
         self._free(position)
         self._refused.append(position)
 
@@ -170,6 +199,7 @@ class DeliveryProgress:
             self._free(position)
 
     def _free(self, position: int) -> None:
+        self.delayed.pop(position, None)
         self._freed += 1
         self._freed_bytes += self.flight.pop(position)
 
@@ -197,6 +227,7 @@ class DeliveryProgress:
         queue = self._queue
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)
+        assert self.delayed.keys() <= self.flight.keys()
         assert len(self.flight) <= self._used <= self.window or not self.window
         assert all(position <= queue.stored for position in self.flight), "sent and not stored"
         assert not queue.unstored.intersection(self.flight), "sent and not stored"

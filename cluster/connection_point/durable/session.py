@@ -136,7 +136,7 @@ class DurableSession:
     def restored(
         cls, saved: SavedSession, journal: Journal, room: SharedRoom, config: Durable, flow: Flow, frame_bytes: int
     ) -> DurableSession:
-        """Return the session from disk. Notifications that may have been underway count as delivered."""
+        """Return the session from disk. Notifications that may have been in flight are flagged."""
         state = decode_state(saved.state)
         session = cls(saved.session, state.client_id, journal, room, config, flow, frame_bytes)
         queue, delivery_progress = session._queue, session._delivery_progress
@@ -179,7 +179,7 @@ class DurableSession:
             first_place = session._places.first
             last = queue.next if first_place is None else first_place[1].last
             may_go = [position for position in queue.entries if position <= last]
-            session._settlement.delivered(may_go[: state.window])
+            session._settlement.unacknowledged(may_go[: state.window])
             journal.changed(session)
         return session
 
@@ -427,7 +427,9 @@ class DurableSession:
         """Tell whether the client may be sent more."""
         return self._delivery_progress.has_credit
 
-    def attach(self, window: int, instance: int, *, expires_s: int = 0, max_deliver: int = 0) -> None:
+    def attach(
+        self, window: int, instance: int, *, expires_s: int = 0, max_deliver: int = 0, reports_handed: bool = False
+    ) -> None:
         """Begin a connection; once it is on disk, everything unsettled is sent. expires_s, max_deliver: 0 changes
         nothing."""
         assert not self.window, f"{self.client_id} is connected"
@@ -437,6 +439,7 @@ class DurableSession:
         self.instance = instance
         self.expires_s = expires_s or self.expires_s
         self._settlement.max_deliver = max_deliver or self._settlement.max_deliver
+        self._settlement.reports_handed = reports_handed
         self.detached_ms = None
         self._delivery_progress.attach(window)
         self._changed()
@@ -446,12 +449,12 @@ class DurableSession:
         self.expires_s = min(max(expires_s, 0), self._expires_s_max) or self.expires_s
 
     def detach(self, now_ms: int | None) -> None:
-        """The connection is gone: what was underway was delivered, and comes again. None: not known when; the session
+        """The connection is gone: what was in flight comes again, flagged. None: not known when; the session
         is kept for its time from when `ResidentSessions.expired` first looks."""
         if not self.window:
             return
         self.detached_ms = now_ms
-        self._settlement.delivered(self._delivery_progress.detach())
+        self._settlement.detach()
         self._settlement.only(self.subscriptions)
         for entry in self._queue.entries.values():
             entry.blocks = False
@@ -475,9 +478,23 @@ class DurableSession:
         """Settle the positions that the client acknowledges. Returns False if one of them was never sent."""
         return self._settlement.acknowledge(positions)
 
-    def refuse(self, positions: Iterable[int]) -> bool:
+    def count_handed(self, positions: Iterable[int]) -> bool:
+        """Count a delivery of what the client has handed to its program. Returns False if a position was never sent."""
+        return self._settlement.handed(positions)
+
+    def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
         """Have the positions that the client refuses sent again. Returns False if one of them was never sent."""
-        return self._settlement.refuse(positions)
+        return self._settlement.refuse(positions, now_ms)
+
+    @property
+    def has_delayed(self) -> bool:
+        """Whether refused notifications wait for their retry."""
+        return bool(self._delivery_progress.delayed)
+
+    def retry_due(self, now_ms: int) -> None:
+        """Send the refused notifications again whose delay is over."""
+        if self._delivery_progress.retry_due(now_ms):
+            self._changed()
 
     # Another home ------------------------------------------------------------------------------------------------
 

@@ -1,8 +1,13 @@
 """How a notification leaves a durable session's queue: it is acknowledged, its subscriptions are closed, or it is
 removed.
 
-A client acknowledges single positions, or all up to one. A notification that was delivered `max_deliver` times and
-never acknowledged, or was refused as often, is written to the dead letters.
+A client acknowledges single positions, or all up to one. A notification that the client's program has seen
+`max_deliver` times is written to the dead letters when it is refused, or when its connection ends.
+
+Being sent does not count as being seen: a program that stops early leaves most of its window unread. The SDK reports
+what it hands to the program (`Settle.handed`). For MQTT clients and older SDKs the broker counts each refusal, and at
+the end of a connection the first unacknowledged notification, where the program must have stopped. A crash of the
+connection point counts for nothing.
 
 If the client does not keep up, it depends on the policy. While it is connected, a notification for a subscription with
 `block` is kept, and its publisher waits, as in any session (`queue/outbox.py`). Notifications for subscriptions with
@@ -26,7 +31,8 @@ from cluster.wire.columns import Column
 class Settlement:
     """Settles the notifications of one session.
 
-    max_deliver: how often a notification is delivered at most. changed: called when something is to be written.
+    max_deliver:    how often a notification is delivered at most. changed: called when something is to be written.
+    reports_handed: the connected client reports what it hands to its program.
     """
 
     def __init__(
@@ -41,6 +47,7 @@ class Settlement:
     ) -> None:
         self._client_id = client_id
         self.max_deliver = max_deliver
+        self.reports_handed = False
         self._queue = queue
         self._delivery_progress = delivery_progress
         self._losses = losses
@@ -75,25 +82,47 @@ class Settlement:
                 self._settle(position)
         return True
 
-    def refuse(self, positions: Iterable[int]) -> bool:
-        """Have the positions that the client refuses sent again. Returns False if one of them was never sent."""
+    def handed(self, positions: Iterable[int]) -> bool:
+        """Count a delivery of what the client has handed to its program. Returns False if a position was never sent."""
         for position in positions:
             if position > self._delivery_progress.sent:
                 return False
-            if position not in self._delivery_progress.flight:
-                continue  # settled, or of a former connection: then it comes anyway
-            self.delivered([position])
             if position in self._queue.entries:
-                self._delivery_progress.refuse(position)
+                self._delivery_progress.count(position)
                 self._changed()
         return True
 
-    def delivered(self, positions: Iterable[int]) -> None:
-        """Count a delivery without acknowledgement of each of these; remove those that have had `max_deliver`."""
+    def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
+        """Have the positions that the client refuses sent again. Returns False if one of them was never sent."""
+        progress = self._delivery_progress
         for position in positions:
-            entry = self._queue.entries.get(position)
-            if entry is not None and self._delivery_progress.count(position) >= self.max_deliver:
-                self._remove(entry, MAX_DELIVER)
+            if position > progress.sent:
+                return False
+            if position not in progress.flight or position in progress.delayed:
+                continue  # settled, refused already, or of a former connection: then it comes anyway
+            if not self.reports_handed:
+                progress.count(position)
+            self.unacknowledged([position])
+            if position in self._queue.entries:
+                progress.refuse(position, now_ms)
+                self._changed()
+        return True
+
+    def detach(self) -> None:
+        """End the connection, and with it the delivery of everything in flight."""
+        progress = self._delivery_progress
+        stopped_at = min(progress.flight.keys() - progress.delayed.keys(), default=None)
+        if stopped_at is not None and not self.reports_handed:
+            progress.count(stopped_at)
+        self.unacknowledged(progress.detach())
+
+    def unacknowledged(self, positions: Iterable[int]) -> None:
+        """End a delivery of each of these without an acknowledgement; remove those seen `max_deliver` times."""
+        progress = self._delivery_progress
+        for position in positions:
+            progress.flag(position)
+            if progress.deliveries[position] >= self.max_deliver:
+                self._remove(self._queue.entries[position], MAX_DELIVER)
 
     # Too much ----------------------------------------------------------------------------------------------------
 

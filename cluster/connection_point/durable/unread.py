@@ -83,7 +83,7 @@ class UnreadSubscriptions:
             entry = self._queue.push(replace(one, numbers=own, blocks=self._blocks(own)))
             self._delivery_progress.ready.append(entry.position)
             if again:
-                self._delivery_progress.count(entry.position)
+                self._delivery_progress.flag(entry.position)
         return len(back)
 
     def leave_doubles(self) -> None:

@@ -70,6 +70,8 @@ def served(bench: Bench | None = None) -> tuple[Bench, int]:
         (frames.Consumed(4), "position 4 reported as consumed, which was never sent"),
         (frames.Settle(pack(UINT64, [4]), b""), "Settle names a position that was never sent"),
         (frames.Settle(b"", pack(UINT64, [4])), "Settle names a position that was never sent"),
+        (frames.Settle(b"", b"", pack(UINT64, [4])), "Settle names a position that was never sent"),
+        (frames.Settle(b"", b"", bytes(9)), "the columns of Settle are not of uint64"),
         (frames.Settle(bytes(7), b""), "the columns of Settle are not of uint64"),
         (frames.Settle(b"", bytes(9)), "the columns of Settle are not of uint64"),
     ],
