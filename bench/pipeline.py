@@ -230,6 +230,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             connection_points=options.connection_points,
             access_points=options.access_points,
             matchers=options.matchers,
+            matcher_copies=options.matcher_copies,
             exit_points=options.exit_points,
         ),
     )
@@ -275,6 +276,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "subscriptions": options.subscriptions,
         "clients": options.clients,
         "layers": f"{options.connection_points}-{options.access_points}-{options.matchers}-{options.exit_points}",
+        "matcher_copies": options.matcher_copies,
         "rate": options.rate,
         "tls": options.tls,
         "seconds": options.seconds,
@@ -312,6 +314,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--connection-points", type=int, default=1)
     parser.add_argument("--access-points", type=int, default=1)
     parser.add_argument("--matchers", type=int, default=1)
+    parser.add_argument("--matcher-copies", type=int, default=1)
     parser.add_argument("--exit-points", type=int, default=1)
     parser.add_argument("--rate", default="max", help="publications per second, open loop; or max")
     parser.add_argument("--seconds", type=float, default=10.0)

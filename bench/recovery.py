@@ -2,6 +2,7 @@
 
     uv run python -m bench.recovery --role matcher --kills 50 --rate 2000 --json
     uv run python -m bench.recovery --role all --kills 10 --rate 500 --signal STOP --stop-s 1,5,20
+    uv run python -m bench.recovery --role matcher --kills 10 --slices 1-1x2-1    # with a copy to fail over to
 
 A real cluster runs on a Ray of its own, several slices a layer. The load is open loop, by processes of their own: a
 publication's acknowledgement and its notifications count from when it was due, whatever the broker does
@@ -49,7 +50,7 @@ from bench.environment import environment
 from bench.process import free_ports
 from bench.recovery_faults import ROLES, Injector
 from bench.recovery_figures import WINDOW_S, Seen, failed, figures_of
-from bench.scaling import slices
+from bench.scaling import slices, slices_text
 from bench.scaling_oracle import Expected, expect, notifications_due
 from bench.workers import Workers
 from cluster import connect
@@ -221,7 +222,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         **figures,
         "given_up": injector.given_up,
         "wanted": options.kills,
-        "slices": "-".join(str(count) for count in options.slices.values()),
+        "slices": slices_text(options.slices),
         "spares": options.spares,
         "workload": options.workload,
         "subscriptions": options.subscriptions,

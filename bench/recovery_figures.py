@@ -12,6 +12,7 @@ acknowledged_s:    from the fault to the first acknowledgement of a publication 
 ack_delay_max_s:   the longest that an acknowledgement took, from when the publication was due, of all that were due
                    in the WINDOW_S around a fault. Publications that do not need what is gone are acknowledged
                    meanwhile, which `acknowledged_s` may see; this figure sees those that need it.
+delivery_gap_s:    the longest time without any delivery, while one was due, from the fault until the slot serves again.
 acks_during_fault_min: acknowledgements within WINDOW_S of a fault; the fewest of all faults.
 """
 
@@ -27,6 +28,7 @@ from numpy.typing import NDArray
 
 from bench.load import Log
 from bench.recovery_faults import Fault
+from bench.scaling_figures import longest_gap_ms
 from bench.scaling_oracle import (
     EXAMPLES,
     Arrived,
@@ -169,6 +171,19 @@ def figures_of_fault(fault: Fault, seen: Seen) -> dict[str, Any]:
     }
 
 
+def delivery_gaps_s(seen: Seen) -> list[float | None]:
+    """Return the longest delivery gap of each fault; None where nothing was delivered after it."""
+    logs = [arrived(log, seen.publishers) for log in seen.logs]
+    numbers = np.concatenate([np.zeros(0, np.int64), *(rows.number for rows in logs)])
+    times = np.concatenate([np.zeros(0), *(rows.time for rows in logs)])
+    known = (numbers >= 0) & (numbers < len(seen.due))
+    gaps_ms = (
+        longest_gap_ms(seen.due[numbers[known]], times[known], (fault.at, fault.serving or math.inf))
+        for fault in seen.faults
+    )
+    return [None if gap_ms is None else round(gap_ms / 1e3, 3) for gap_ms in gaps_ms]
+
+
 def finite(value: float) -> float | None:
     """Return the value for JSON, which knows no infinity."""
     return round(value, 3) if math.isfinite(value) else None
@@ -187,7 +202,10 @@ def quantiles(values: Sequence[float | None]) -> dict[str, float | None]:
 def figures_of(seen: Seen) -> dict[str, Any]:
     """Return the figures of a run."""
     counts, examples = count(seen)
-    faults = [figures_of_fault(fault, seen) for fault in seen.faults]
+    faults = [
+        figures_of_fault(fault, seen) | {"delivery_gap_s": gap_s}
+        for fault, gap_s in zip(seen.faults, delivery_gaps_s(seen), strict=True)
+    ]
 
     def over(key: str) -> dict[str, float | None]:
         return quantiles([row[key] for row in faults])
@@ -209,6 +227,7 @@ def figures_of(seen: Seen) -> dict[str, Any]:
         "serving_s": over("serving_s"),
         "acknowledged_s": over("acknowledged_s"),
         "ack_delay_max_s": over("ack_delay_max_s"),
+        "delivery_gap_s": over("delivery_gap_s"),
         "not_happened": sum(not row["happened"] for row in faults),
         "not_taken_over": sum(row["takeover_s"] is None for row in faults),
         "replaced": sum(row["replaced"] for row in faults),

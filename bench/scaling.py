@@ -4,10 +4,10 @@
         --publish-rate 2000 --subscribe-rate 1000 --strategy waves --strategy stop_swap --plot scaling.png
 
 The paper's experiment. Slices are given as access points - matchers - exit points; a fourth number before them is
-that of the connection points. A real cluster runs on a Ray of its own; the load is open loop (bench/scaling_load.py):
-the delay of a notification counts from when its publication was due, that of an acknowledgement from when its request
-was due, whatever the broker does. `--subscribe-rate` is that of subscribe requests; each is followed by its unsubscribe
-request a second later, so the broker has twice as many changes to make.
+that of the connection points, and `3x2` is three matchers in two copies. A real cluster runs on a Ray of its own; the
+load is open loop (bench/scaling_load.py): the delay of a notification counts from when its publication was due, that of
+an acknowledgement from when its request was due, whatever the broker does. `--subscribe-rate` is that of subscribe
+requests; each is followed by its unsubscribe request a second later, so the broker has twice as many changes to make.
 
 `stop_swap` stands for the paper's protocol, and is milder: publications are matched while key groups are copied, and
 held back only from the switch on. The paper's own run (four cores) stops matching for 490 ms and flushes for 98 ms.
@@ -42,11 +42,21 @@ from cluster.config import STRATEGIES
 
 
 def slices(text: str) -> Slices:
-    """Read `1-3-1` or, with connection points, `2-1-3-1`. Raises argparse.ArgumentTypeError."""
-    if not re.fullmatch(r"[1-9]\d?(-[1-9]\d?){2,3}", text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not three or four numbers from 1, such as 1-3-1")
-    counts = [int(part) for part in text.split("-")]
-    return dict(zip(LAYERS, [1, *counts] if len(counts) == 3 else counts, strict=True))
+    """Read `1-3-1`; with connection points `2-1-3-1`; with two copies of the matchers `1-3x2-1`.
+
+    Raises: argparse.ArgumentTypeError.
+    """
+    found = re.fullmatch("(?:{0}-)?{0}-{0}(?:x{0})?-{0}".format(r"([1-9]\d?)"), text)
+    if found is None:
+        raise argparse.ArgumentTypeError(f"{text!r} is not three or four numbers from 1, such as 1-3-1 or 1-3x2-1")
+    *counts, copies, exit_points = (int(count or 1) for count in found.groups())
+    return dict(zip(LAYERS, [*counts, exit_points], strict=True)) | {"matcher_copies": copies}
+
+
+def slices_text(sizes: Slices) -> str:
+    """Return the sizes as `slices` reads them."""
+    copies = f"x{sizes['matcher_copies']}" if sizes["matcher_copies"] > 1 else ""
+    return "-".join(f"{sizes[layer]}{copies if layer == 'matchers' else ''}" for layer in LAYERS)
 
 
 def _parser() -> argparse.ArgumentParser:

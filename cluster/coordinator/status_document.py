@@ -91,6 +91,8 @@ class StatusDocument:
             return "joining"
         if shared.view is not None and shared.view.member(peer) is None and shared.state is State.SERVING:
             return "leaving" if peer in shared.leaving else "joining"
+        if peer.layer == MATCHER and shared.view is not None and shared.view.is_filling(peer.slot):
+            return "filling"
         return "moving clients" if record.moving else "serving"
 
     def _recovery(self, recovery: Recovery) -> dict[str, object]:

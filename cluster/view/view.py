@@ -173,6 +173,11 @@ class View:
         first = self.copies[self.serving[0]]
         return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
 
+    def is_filling(self, matcher: int) -> bool:
+        """Return whether the matcher gets no batches because its copy is not complete."""
+        copies = [index for index, copy in enumerate(self.copies) if matcher in copy.group_counts]
+        return bool(copies) and set(copies).isdisjoint(self.serving)
+
     def holders(self, subscription: int) -> tuple[int, ...]:
         """Return the slots of the matchers that hold the subscription."""
         return self.group_holders[key_group(subscription)]

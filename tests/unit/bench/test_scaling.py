@@ -462,10 +462,12 @@ def test_the_matrix_ends_each_change_where_the_next_begins() -> None:
 
 
 def test_slices_are_three_or_four_numbers() -> None:
-    names = ("connection_points", "access_points", "matchers", "exit_points")
-    assert tuple(scaling.slices("1-3-2").items()) == tuple(zip(names, (1, 1, 3, 2), strict=True))
-    assert tuple(scaling.slices("2-1-3-2").values()) == (2, 1, 3, 2)
-    for wrong in ("1-3", "0-1-1", "1-2-3-4-5", "a-b-c", ""):
+    names = ("connection_points", "access_points", "matchers", "exit_points", "matcher_copies")
+    assert tuple(scaling.slices("1-3-2").items()) == tuple(zip(names, (1, 1, 3, 2, 1), strict=True))
+    assert tuple(scaling.slices("2-1-3-2").values()) == (2, 1, 3, 2, 1)
+    assert tuple(scaling.slices("1-3x4-2").values()) == (1, 1, 3, 2, 4)
+    assert [scaling.slices_text(scaling.slices(text)) for text in ("2-1-3x4-2", "1-3x1-2")] == ["2-1-3x4-2", "1-1-3-2"]
+    for wrong in ("1-3", "0-1-1", "1-2-3-4-5", "a-b-c", "", "1x2-1-1", "1-1x0-1"):
         with pytest.raises(argparse.ArgumentTypeError):
             scaling.slices(wrong)
 
