@@ -124,4 +124,6 @@ def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> t
     uncovered = set(tables[:, ~intact.any(axis=0)].ravel().tolist())
     dropped = sorted(set(dead) - uncovered) if len(tables) > 1 else []
     stand_ins = tables[intact.argmax(axis=0), np.arange(KEY_GROUPS)]
-    return np.where(np.isin(tables, dropped), stand_ins, tables).tobytes(), dropped
+    vacant = np.isin(tables, dropped)
+    order = np.argsort(vacant.any(axis=1), kind="stable")  # unharmed copies first, so that they are the ones that serve
+    return np.where(vacant, stand_ins, tables)[order].tobytes(), dropped

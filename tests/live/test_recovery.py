@@ -53,8 +53,8 @@ async def back(broker: Broker, layer: str, slot: int, former: dict[str, Any]) ->
             except KittiwakeError:
                 await asyncio.sleep(0.1)  # the coordinator may have been there as well, and is started anew
                 continue
-            row = next(row for row in status["members"] if (row["layer"], row["slot"]) == (layer, slot))
-            if status["state"] == "serving" and row["state"] == "serving" and row["pid"] != former["pid"]:
+            row = next((row for row in status["members"] if (row["layer"], row["slot"]) == (layer, slot)), {})
+            if status["state"] == "serving" and row.get("state") == "serving" and row["pid"] != former["pid"]:
                 assert row["incarnation"] > former["incarnation"]
                 return
             await asyncio.sleep(0.02)
@@ -177,6 +177,21 @@ def test_mqtt_and_the_sdk_get_equal_sets_while_matchers_grow_and_a_connection_po
         async with mixed_traffic(live.broker, live.config.mqtt.port):
             assert (await live.broker.admin.scale(matchers=3, timeout_s=PATIENCE_S))["state"] == "done"
             await strike(live.broker, "connection_point", 1)
+
+    live.run(story())
+
+
+def test_mqtt_and_the_sdk_get_equal_sets_while_copies_are_added_killed_and_removed(live: Lasting) -> None:
+    async def story() -> None:
+        broker = live.broker
+        async with mixed_traffic(broker, live.config.mqtt.port):
+            assert (await broker.admin.scale(matchers=1, matcher_copies=2, timeout_s=PATIENCE_S))["state"] == "done"
+            rows = (await broker.status())["members"]
+            for slot in [row["slot"] for row in rows if (row["layer"], row["state"]) == ("matcher", "serving")]:
+                await strike(broker, "matcher", slot)
+                repair = await broker.admin.wait((await broker.status())["operation"]["number"], PATIENCE_S)
+                assert (repair["state"], repair["former_copies"], repair["copies"]) == ("done", 1, 2)
+            assert (await broker.admin.scale(matcher_copies=1, timeout_s=PATIENCE_S))["state"] == "done"
 
     live.run(story())
 

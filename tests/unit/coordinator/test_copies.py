@@ -111,7 +111,7 @@ def test_traffic_resumes_on_the_copy_before_any_process_is_started():
     assert (control.machine.status()["state"], control.slots()) == ("serving", [0, 2, 3])
     assert control.machine.status()["matcher_grid"] == {"partitions": 2, "copies": 1}
     states = [row["state"] for row in control.machine.status()["members"] if row["layer"] == MATCHER]
-    assert states == ["serving", "starting", "filling", "filling"] or print(states)
+    assert states == ["filling", "starting", "serving", "serving"]
     control.silent.clear()
     control.settle()
     assert partitions(control) == ((0, 2), (1, 3))
