@@ -28,6 +28,7 @@ from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
+from cluster.users.permission import role_warnings
 
 LOCK_S = 20.0
 """How long to wait for others who change the file."""
@@ -108,6 +109,7 @@ class UsersFile:
         self._failed = ""
         self._is_refused = False
         self._is_due = False
+        self._warnings: list[str] = []
 
     def check(self) -> None:
         """Raise ConfigError if the cluster must not start: for a mistake in the file, or for want of it."""
@@ -174,11 +176,18 @@ class UsersFile:
             else:
                 self._is_refused = False
                 self._reader.save()
+                self._warn(document)
                 self._report("\n".join(self._reader.damage))
                 state = await admin.users(encode(document), failed=self._failed)
                 if self._version is not None and state["version"] != self._version:
                     self._say(f"{self._path} has changed, and its users hold from here on")
         self._version, self._is_due = state["version"], False
+
+    def _warn(self, document: UsersDocument) -> None:
+        former, self._warnings = self._warnings, role_warnings(document.roles)
+        for warning in self._warnings:
+            if warning not in former:
+                self._say(f"{self._path}: {warning}")
 
     def _report(self, failed: str, prefix: str = "") -> None:
         """Record what is wrong with the files, "" for nothing, and report it if it is new."""

@@ -121,8 +121,8 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
 def list_users(config_path: str | None, as_json: bool) -> None:
     """Show the users, their roles, and how they log in.
 
-    Where the cluster runs, also each user's connections, subscriptions and rates, measured for a second, and the limits
-    of its role that hold it back.
+    Where the cluster runs, also each user's connections, subscriptions, size of filters and rates, measured for a
+    second, and the limits of its role that hold it back.
     """
     show_users(_config(config_path), as_json=as_json)
 

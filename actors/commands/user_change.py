@@ -21,6 +21,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import UsersDocument, encode
 from cluster.users.editing import NEW_FILE
+from cluster.users.permission import role_warnings
 
 IN_FORCE_S = 30.0
 """How long to wait until a change holds everywhere."""
@@ -36,12 +37,12 @@ def users_of(path: Path) -> UsersDocument:
         raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {path}")
     reader = UsersReader(path)
     document = reader.read()
-    _warn(reader)
+    _warn(reader, document)
     return document
 
 
-def _warn(reader: UsersReader) -> None:
-    for warning in reader.damage:
+def _warn(reader: UsersReader, document: UsersDocument) -> None:
+    for warning in (*reader.damage, *role_warnings(document.roles)):
         click.echo(f"warning: {warning}", err=True)
 
 
@@ -66,7 +67,7 @@ async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
         document = await asyncio.to_thread(reader.read, after)
         write_users(path, after)
         reader.save()
-        _warn(reader)
+        _warn(reader, document)
         if secret is not None:
             click.echo("the secret, which is not shown again:", err=True)
             click.echo(secret)

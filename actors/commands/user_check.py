@@ -7,16 +7,24 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from actors.commands import user_change
 from actors.commands.context import filter_in_any_context
 from actors.commands.failures import CommandFailure, show_filter_error
+from actors.commands.running import run
 from cluster.client.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, tree_of_normal
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import conjunctions_naming
 from cluster.language.printer import text_of
+from cluster.language.tree import attributes_of
+from cluster.messages import Definition
 from cluster.users.document import User, UsersDocument
 from cluster.users.permission import Permission
+from cluster.users.result_grants import asked_names
+from cluster.wire.results import NAME_ATTRIBUTE
 
 
 class Verdict(NamedTuple):
@@ -79,7 +87,31 @@ def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
     except FilterError as error:
         return Verdict(False, f"no: {error}")
     tree = tree_of_normal(form)
-    return Verdict(True, f"yes: {'everything' if tree is None else text_of(tree)}")
+    answer = f"yes: {'everything' if tree is None else text_of(tree)}"
+    if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(wanted.tree):
+        return Verdict(True, answer)
+    conditions = run(lambda _: _conditions(config))
+    warning = permission.results.warning(wanted.normal_form, conditions)
+    if not warning:
+        return Verdict(True, answer)
+    withheld = {name for name, one in conditions.items() if not permission.results.covers(one)}
+    asking = conjunctions_naming(wanted.normal_form, NAME_ATTRIBUTE)
+    if asking == wanted.normal_form and withheld.issuperset(asked_names(asking) or conditions):
+        return Verdict(False, f"no: {warning}")
+    return Verdict(True, f"{answer}\nwarning: {warning}")
+
+
+async def _conditions(config: Config) -> dict[str, Definition]:
+    """Return the conditions of the running cluster, or else those of the configuration."""
+    admin = user_change.admin_for(config)
+    if admin is None:
+        return {name: config.definition(name) for name in config.conditions}
+    found = {}
+    for one in await admin.conditions():
+        if one["kind"] != "shared":
+            filter, rule = read_subscription(one["text"], WIDEST_LIMITS)
+            found[one["name"]] = Definition(one["name"], filter, str(rule), tuple(one["of"]), receives=one["receives"])
+    return found
 
 
 def _packed(text: str, option: str, config: Config) -> bytes:

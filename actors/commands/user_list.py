@@ -18,7 +18,7 @@ from cluster.users.usage import Usage
 
 MEASURE_S = 1.1
 """Between two questions; connection points measure rates over a second at least."""
-USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
+USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "FILTER BYTES", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
 
 
 def show_users(config: Config, *, as_json: bool) -> None:
@@ -59,7 +59,13 @@ async def _measured(config: Config) -> dict[str, Usage] | None:
 
 
 def _cells(usage: Usage) -> tuple[str, ...]:
-    numbers = (usage.connections, usage.subscriptions, usage.publications_per_s, usage.notifications_per_s)
+    numbers = (
+        usage.connections,
+        usage.subscriptions,
+        usage.filter_bytes,
+        usage.publications_per_s,
+        usage.notifications_per_s,
+    )
     return (*(f"{number:,.0f}" for number in numbers), ", ".join(sorted(usage.held_by)))
 
 

@@ -29,7 +29,7 @@ from cluster.client.address import (
 )
 from cluster.client.credentials import Credentials
 from cluster.client.link import Link
-from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored
+from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
 from cluster.client.protocol import publication_limits
 from cluster.client.publishing import Offer
 from cluster.client.requests import Request
@@ -304,6 +304,8 @@ class ClientConnection:
         elif isinstance(outcome, TokenRenewed):
             self._client._notices.renewed(outcome.refusal)
             self._plan_renewal(outcome.ends_in_ms)
+        elif isinstance(outcome, Warned):
+            self._client._notices.warned(outcome.number, outcome.warning)
         elif isinstance(outcome, Opened):
             self._client._packer.limits = publication_limits(outcome.welcome)
             self.count += 1

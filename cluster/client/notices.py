@@ -88,6 +88,10 @@ class Notices:
         named = self._named(sorted(inbox.numbers))
         LOG.warning("%s: nobody reads %s; %s wait %s; %s", client.client_id, named, f"{len(waiting):,}", where, advice)
 
+    def warned(self, number: int, warning: str) -> None:
+        """Log the broker's warning about a subscription."""
+        LOG.warning("%s: subscription %d: %s", self._client.client_id, number, warning)
+
     def held(self) -> None:
         """Log which subscriptions an earlier program has left and this one has not opened."""
         inbox = self._client._protocol.delivery.durable.left_behind

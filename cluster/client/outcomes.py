@@ -47,4 +47,12 @@ class Restored:
     """The client moves, and its new connection now holds every subscription that the former one holds."""
 
 
-Outcome = Opened | Arrived | Ended | Moving | Restored | TokenRenewed | Offer | Request
+@dataclass(frozen=True, slots=True)
+class Warned:
+    """The broker has opened a subscription, which will not get something that it asks for."""
+
+    number: int
+    warning: str
+
+
+Outcome = Opened | Arrived | Ended | Moving | Restored | TokenRenewed | Warned | Offer | Request

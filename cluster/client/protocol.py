@@ -33,7 +33,7 @@ from cluster.client.attributes import Limits
 from cluster.client.delivery import Delivery
 from cluster.client.inbox import Inbox
 from cluster.client.move import FormerSession
-from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored
+from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
 from cluster.client.positions import Positions
 from cluster.client.publishing import FRAME_OVERHEAD, Offer, Publishing
 from cluster.client.requests import Request, Requests
@@ -296,6 +296,8 @@ class ClientProtocol:
             request = self.requests.answer(frame)
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)
+            if isinstance(frame, Done) and frame.warning:
+                outcomes.append(Warned(request.number, frame.warning))
             outcomes.append(request)
             self._tell_restored(outcomes)
         elif isinstance(frame, Move):

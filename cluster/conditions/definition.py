@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 from hashlib import sha256
 from typing import Final
 
 import msgspec
 
 from cluster.errors import FilterError, FilterNotPermittedError, RefusedError
+from cluster.folding.keys import AttributeKey
+from cluster.folding.query_parser import parse_query
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import NEVER_TRUE, names_in
@@ -22,7 +25,14 @@ from cluster.language.text import tree_of_text
 from cluster.language.tree import And, Not, Or, Tree, all_of, any_of, comparison, member_of
 from cluster.messages import Definition
 from cluster.wire.frames import Define
-from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE, SHARED_PREFIX
+from cluster.wire.results import (
+    NAME_ATTRIBUTE,
+    PER_SEPARATOR,
+    SCOPE_ATTRIBUTE,
+    SHARED_ATTRIBUTE,
+    SHARED_PREFIX,
+    reserved_names,
+)
 
 NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
@@ -165,6 +175,24 @@ def _narrowed(definition: Definition) -> Tree:
         if is_restricted:
             parts.append(tree_of_text(definition.receives))
     return all_of(parts)
+
+
+def per_attributes(definition: Definition) -> frozenset[str]:
+    """Return the attributes whose value in a result is that of every reading from which the result derives.
+
+    These are the plain attributes in `per`, as each key has a state of its own. A cell has many places, and a name that
+    `show` or the facts overwrite says nothing of the readings. A chain has none: its sources may mix readings under any
+    attribute, and may be replaced while it keeps its state. Shared rules are for equal permissions alone.
+    """
+    return frozenset() if definition.of or definition.kind == "shared" else _per_attributes(definition.rule)
+
+
+@lru_cache(maxsize=1024)
+def _per_attributes(rule: str) -> frozenset[str]:
+    query = parse_query(rule, WIDEST_LIMITS)
+    names = {part.name for part in (query.per.parts if query.per else ()) if isinstance(part, AttributeKey)}
+    names -= reserved_names("") | {shown.name for shown in query.show or ()}
+    return frozenset(name for name in names if PER_SEPARATOR not in name)
 
 
 def scope_of(receives: str) -> str:

@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from cluster.conditions.definition import digest, scope_of
+from cluster.conditions.definition import digest, per_attributes, scope_of
 from cluster.folding.keys import AttributeKey, GridCell, key_of_values
 from cluster.folding.query_parser import parse_query
 from cluster.language import FilterLimits
 from cluster.messages import Definition
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
-from cluster.wire.results import KEY_PREFIX, fact_attributes, reserved_names
+from cluster.wire.results import KEY_PREFIX, PER_ATTRIBUTE, STATE_NOTICES, fact_attributes, per_text, reserved_names
 
 REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
 """Kinds of results that share a replacing key with another kind."""
@@ -61,19 +61,27 @@ class ResultWriter:
         self._query = parse_query(definition.rule, limits.filters)
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
+        self._per = sorted(per_attributes(definition))
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
         """Return a result as a publication. payload, accepted_us: of the reading or report that the rule tells."""
         own = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         key = self._replacing_key(facts, own) if valid_for_ms else ""
+        keyed = self._key_attributes(facts)
         if self._definition.kind != "shared":
             take_content(own)  # or MQTT subscribers would get the sensor's payload, without the facts
-            own = self._key_attributes(facts) | own
+            own = keyed | own
         added = fact_attributes(self._definition.name, self._scope, facts)
+        if self._per:
+            added[PER_ATTRIBUTE] = ""
         kept = ((name, value) for name, value in own.items() if name not in self._reserved)
         attributes = dict(islice(kept, max(0, self._limits.attributes - len(added)))) | added
         sound = {name: self._publishable(value) for name, value in attributes.items()}
+        if self._per:
+            # The limits of a publication may have cut an attribute of the key short, or left it out.
+            intact = (name for name in self._per if name in sound and sound[name] == keyed.get(name))
+            sound[PER_ATTRIBUTE] = self._publishable(per_text(*(self._per if facts.what in STATE_NOTICES else intact)))
         return ResultPublication(_encode(sound), key, valid_for_ms)
 
     def _publishable(self, value: Any) -> Any:
@@ -101,7 +109,7 @@ class ResultWriter:
 
     def _valid_for_ms(self, facts: Facts, accepted_us: int, now_us: int) -> int:
         query = self._query
-        if facts.what in ("restarted", "ended"):
+        if facts.what in STATE_NOTICES:
             return 0
         if facts.what == "entered" or (facts.what == "silent" and query.expect is not None):
             return UNTIL_UNPUBLISHED

@@ -35,6 +35,7 @@
     filter_task            from the text of a subscription or condition to its normal form
     filter_parsing         which filters are so costly that a worker process parses them
     filter_work            how much work filters may be
+    filter_quota           how many bytes the filters of each user take
     changes                changes that the matchers have not confirmed, and what a recovery sends again
     forwarder              what goes to access points, in its order
 

@@ -189,6 +189,7 @@ class DurableSessions:
         self._folds.forget(session)
         self._resident_sessions.end(durable)
         self._changes.close_all(session)
+        session.subscriptions.held.charge_to(None)
 
     def settle(self, session: Session, frame: frames.Settle) -> None:
         """Record which notifications the client has acknowledged, handed out and refused. Raises Refusal."""

@@ -249,6 +249,7 @@ class ConnectionPoint:
         else:
             parts.initial_delivery.forget(session, number)
             parts.changes.close_all(session)
+            session.subscriptions.held.charge_to(None)
             parts.folds.forget(session)
         shared.out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
         parts.client_departure.see_emptied()

@@ -94,6 +94,7 @@ class ReceivePermissions:
         """Let this permission hold for a session from here on."""
         subscriptions, durable = session.subscriptions, session.durable
         session.permission = permission
+        self._charge(session, permission.user)
         if durable is not None and permission.user:
             durable.own()
         former, subscriptions.permission = subscriptions.permission, permission
@@ -113,6 +114,9 @@ class ReceivePermissions:
             self._await(session, change)
         self._waiting.append(session)
 
+    def _charge(self, session: Session, user: str) -> None:
+        session.subscriptions.held.charge_to(self._shared.filter_quotas.account(user) if user else None)
+
     def install(self, changed: set[str]) -> None:
         """Take note that the users have changed; changed: as `Authentication.install` returns it."""
         self._is_told = False
@@ -131,6 +135,7 @@ class ReceivePermissions:
         """
         permission = self._shared.gate.permission(owner_of(session.client_id), session.guest)
         if permission is None:
+            self._charge(session, owner_of(session.client_id))
             return
         if permission is EVERYTHING_ALLOWED and session.durable is not None and not session.durable.is_owned:
             session.subscriptions.permission = permission  # its normal forms were made without users as well

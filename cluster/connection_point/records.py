@@ -10,6 +10,7 @@ import numpy as np
 
 from cluster.connection_point.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.filter_quota import HeldFilters
 from cluster.connection_point.guard import Guard
 from cluster.connection_point.publish_permissions import RefusedPublications
 from cluster.connection_point.queue.outbox import Outbox, Position
@@ -113,6 +114,7 @@ class PendingChange:
     size:       bytes of its normal form, and of the one that it replaces or removes in an open session.
     connection: for a durable session, the connection that has asked for it; portion: the journal's portion that has it.
     asked_us:   when the client asked, microseconds since 1970.
+    warning:    for the answer; see `Done`.
     """
 
     session: int
@@ -123,6 +125,7 @@ class PendingChange:
     connection: int | None = None
     portion: int = 0
     asked_us: int = 0
+    warning: str = ""
 
 
 @dataclass(slots=True)
@@ -205,7 +208,7 @@ class ClientSubscriptions:
     unanswered: for a durable session, how many changes the matchers have not confirmed.
     """
 
-    held: dict[int, SubscriptionChange] = field(default_factory=dict)
+    held: HeldFilters = field(default_factory=HeldFilters)
     asked: dict[int, AskedSubscription] = field(default_factory=dict)
     closing: dict[int, int] = field(default_factory=dict)
     permission: Permission | None = None

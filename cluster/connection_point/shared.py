@@ -7,10 +7,11 @@ from collections.abc import Mapping
 
 from cluster.config import Config
 from cluster.connection_point.client_names import ClientNames
+from cluster.connection_point.filter_quota import FilterQuotas
 from cluster.connection_point.queue.outbox import REASONS
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.records import Connection, Session
-from cluster.messages import ACCESS_POINT, Instruction, Message, Peer, Send, SendClient
+from cluster.messages import ACCESS_POINT, Definition, Instruction, Message, Peer, Send, SendClient
 from cluster.users.gate import Gate
 from cluster.view import View
 from cluster.view.routing import access_point_of
@@ -42,6 +43,8 @@ class Shared:
     view, next:   the view that is served, and the one that is prepared.
     recovering:   from Recover to Resume: nothing is sent to access points but what Rebuild asks for.
     gate:         who may log in, and do what.
+    conditions:   by name, the defined conditions that see all readings; others are known to their definers alone.
+    filter_quotas: what the filters of each user take.
     now_ms:       on the clock of Tick. time_us: the time of day, microseconds since 1970, about.
     connections:  by number; sessions: by their own, durable ones without a connection included.
     by_client_id: the sessions that have a connection.
@@ -56,6 +59,8 @@ class Shared:
     def __init__(self, slot: int, config: Config, key: bytes = b"") -> None:
         self.slot = slot
         self.gate = Gate(key)
+        self.conditions: dict[str, Definition] = {}
+        self.filter_quotas = FilterQuotas()
         self.limits = config.client_limits
         self.flow = config.flow
         self.timing = config.timing

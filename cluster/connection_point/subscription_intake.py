@@ -18,24 +18,29 @@ from cluster.connection_point.folds import Folds
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.receive_permissions import ReceivePermissions
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
+from cluster.connection_point.refusal_log import RefusalLog
 from cluster.connection_point.shared import Shared
 from cluster.connection_point.shared_groups import split_policy
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
 from cluster.folding.query import Query
+from cluster.language import decode_normal
 from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire import columns, frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
+from cluster.wire.results import NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
 """The policies that a durable session may have; see `durable/`."""
 CHANGE_US = 20
 """What a change costs, in microseconds; and one more for every two bytes of its filter, and for every ten bytes of the
 normal form."""
+CONDITION_US = 3
+"""What it costs to find out whether a role grants the results of one condition."""
 
 
 class _AcceptedSubscription(NamedTuple):
@@ -67,6 +72,7 @@ class SubscriptionIntake:
     ) -> None:
         self._shared = shared
         self._filter_parsing = filter_parsing
+        self._log = RefusalLog(shared)
         self._folds = folds
         self._contexts = contexts
         self._changes = changes
@@ -100,15 +106,30 @@ class SubscriptionIntake:
             self._check_count(session, frame.number)
             _check_initial(session, frame)
             accepted = self._accept(session, frame, job.take())
+            self._check_quota(session, frame.number, len(accepted.normal_form))
         except RefusedError as error:
             self._refuse(session, frame.request, error)
-            return cost
+            return cost + MERGE_US * (Work.merges - merges)
         except FilterError as error:
             self._refuse(session, frame.request, error)
             self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
         self._open(session, frame, accepted)
+        if NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
+            cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
         return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
+
+    def _warn_of_withheld_results(self, session: Session, number: int, normal_form: bytes) -> int:
+        """Explain why the role keeps results from a new filter, if it does; return the cost, in microseconds.
+
+        That is no refusal: the role or the condition may change, and readings may have an attribute `condition`.
+        """
+        conditions = self._shared.conditions
+        warning = session.permission.results.warning(decode_normal(normal_form), conditions)
+        if warning:
+            self._changes.underway[session.subscriptions.held[number].change].warning = warning
+            self._log.write(f"results withheld: client {session.client_id!r}", "", warning)
+        return len(normal_form) // 10 + CONDITION_US * len(conditions)
 
     def _refuse(self, session: Session, request: int, error: RefusedError | FilterError) -> None:
         position = error.position if isinstance(error, PolicyError | FilterError) else None
@@ -134,6 +155,13 @@ class SubscriptionIntake:
         if number not in held and count >= limit:
             self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
+
+    def _check_quota(self, session: Session, number: int, size: int) -> None:
+        """Raise RefusedError if the user's filters have no space for a normal form of this size."""
+        held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
+        if reason := held.refusal({number: size}, limit):
+            self._shared.counters["refused_subscriptions"] += 1
+            raise RefusedError(reason, code="too_many", limit=limit)
 
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
         """Check policy, filter and rule against the session. Raises PolicyError or FilterError."""
@@ -240,11 +268,12 @@ class SubscriptionIntake:
                 subscriptions.initials.pop(closed, None)  # not before: until here what was given may still come live
                 subscriptions.closed_any = subscriptions.closed_now = True
                 self._shared.touched[change.session] = session
+            done = frames.Done(change.request, change.warning)
             if session.durable is None:
                 self._shared.tell_drops(session)  # under the policy that it had
-                self._shared.write(session, frames.Done(change.request))
+                self._shared.write(session, done)
             elif change.connection == session.connection:
-                self._journal.when(change.portion, partial(self._done, session, change.connection, change.request))
+                self._journal.when(change.portion, partial(self._done, session, change.connection, done))
             initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
             if initial is not None and not initial.asking:
                 self._validity.ask(change.session, initial)
@@ -260,9 +289,9 @@ class SubscriptionIntake:
                 if not initial.asking and held is not None and held.change not in self._changes.underway:
                     self._validity.ask(number, initial)
 
-    def _done(self, session: Session, connection: int | None, request: int) -> None:
+    def _done(self, session: Session, connection: int | None, done: frames.Done) -> None:
         if connection == session.connection:
-            self._shared.write(session, frames.Done(request))
+            self._shared.write(session, done)
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:

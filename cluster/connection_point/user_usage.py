@@ -25,6 +25,7 @@ def usage_listed(question: ListUsage, shared: Shared, filter_work: FilterWork) -
         usage = users[session.permission.user]
         connections = int(session.connection is not None)
         usage.add(Usage(connections, len(session.subscriptions.held), *(session.traffic.rates or (0.0, 0.0))))
+        usage.filter_bytes += session.subscriptions.held.size
         usage.held_by.update(_limits_reached(session, usage.connections, filter_work, shared.now_ms))
     return Explained(question.question, msgspec.json.encode(users))
 
@@ -37,5 +38,7 @@ def _limits_reached(session: Session, connections: int, filter_work: FilterWork,
         yield "filter_ms_per_s"
     if limits.subscriptions is not None and len(session.subscriptions.held) >= limits.subscriptions:
         yield "subscriptions"
+    if (account := session.subscriptions.held.account) is not None and account.is_full:
+        yield "filter_bytes"
     if limits.connections is not None and connections >= limits.connections:
         yield "connections"

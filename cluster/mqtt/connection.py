@@ -355,7 +355,7 @@ class MqttConnection:
             self._delivering.notify_valid(frame)
         elif isinstance(frame, Done):
             self._publishing.done(frame.request)
-            self._subscribing.done(frame.request)
+            self._subscribing.done(frame.request, frame.warning)
             self._exchanges.stored(frame.request)
             self._see_welcomed()
         elif isinstance(frame, Refused):

@@ -283,8 +283,8 @@ class Subscribing:
             self._asked[request] = answer, 0, None
         self._link.to_broker.append(Unsubscribe(request, number))
 
-    def done(self, request: int) -> None:
-        """Take the end of a request."""
+    def done(self, request: int, warning: str = "") -> None:
+        """Take the end of a request. warning: for the reason string of its SUBACK."""
         self._portions.done(request)
         closed = self._closing.pop(request, None)
         if closed is not None:
@@ -293,6 +293,7 @@ class Subscribing:
         if held is not None:
             held.since_us, held.is_open, held.former = self._link.now_us, True, None
         if answer is not None:
+            answer.explanation = answer.explanation or warning
             answer.missing -= 1
             self._write(answer)
 

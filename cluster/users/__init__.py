@@ -8,6 +8,7 @@ template     the filters of roles, with `{user}` for the user's name
 permission   what one user may publish and receive
 publishing_rights    how `set` and `publish` apply to a publication and its replacing key
 payload_binding      finds and replaces the values of attributes in a JSON payload
+result_grants        which results of conditions a role's `receive` grants, and why not
 budgets      how often something may happen
 usage        what a user uses at the moment
 named_files  the last good keys of an issuer, and authorities of a directory

@@ -59,6 +59,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     durable_sessions: Durable sessions.
     valid_publications: Publications that are kept for later subscribers.
     conditions: Conditions that the user has defined and shared rules that it has begun, in the whole cluster.
+    filter_bytes: Size of the filters of all open subscriptions, together with the role's, as the matchers get them.
     """
 
     publications_per_s: Positive | None = None
@@ -71,6 +72,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     durable_sessions: Annotated[int, Meta(ge=0)] | None = 100
     valid_publications: Annotated[int, Meta(ge=0)] | None = 10_000
     conditions: Annotated[int, Meta(ge=0)] | None = 100
+    filter_bytes: Positive | None = 32 << 20
 
 
 UNLIMITED: Final = Limits(
@@ -82,6 +84,7 @@ UNLIMITED: Final = Limits(
     durable_sessions=None,
     valid_publications=None,
     conditions=None,
+    filter_bytes=None,
 )
 
 

@@ -5,14 +5,14 @@ asked for *true*, so nothing that a subscription says can widen it.
 
 Publishing: see `publishing_rights.py`.
 
-Results of conditions follow from many readings, so their attributes do not say who may see them. A user with a filter
-as its permission gets those of conditions that see exactly what it may receive, and those that the filter grants by
-name: `condition` with `==`, `in` or `starts_with`. Any other test, such as `condition != 'faulty'`, is taken to be
-about an ordinary attribute of readings, and grants no result.
+Results of conditions: a user with a filter as its permission gets those of conditions that see exactly what it may
+receive, and those that `result_grants.py` describes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -22,14 +22,15 @@ from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedErr
 from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import NOTHING, AnyAtom, NormalForm, OneOf, Pattern, conjunctions_naming
+from cluster.language.normal import NOTHING, NormalForm, conjunctions_naming
 from cluster.language.normalise import normal_form
-from cluster.language.printer import text_of
+from cluster.language.printer import literal_text, text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role
 from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
-from cluster.users.template import ALL, NONE, filled, filled_value, tree_of
+from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_grants, with_condition
+from cluster.users.template import ALL, NONE, USER, filled, filled_value, tree_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
 _NOWHERE: Final[NormalForm] = ()
@@ -46,13 +47,14 @@ class Permission:
     receives, publishes:   `all`, `none` or a filter's text, for people.
     defines:               which conditions the user may define: `none`, `own` or `all`.
     names_conditions:      the role's `receive` asks for the attribute `condition`.
+    results:               which results of conditions it grants.
     unrestricted_receive:  the user may receive everything.
     unrestricted_publish:  the user may publish everything, and nothing is written into it.
     """
 
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_granted_results", "_scope", "defines", "names_conditions"),
+        *("_scope", "defines", "names_conditions", "results"),
         *("unrestricted_publish", "unrestricted_receive", "user"),
     )
 
@@ -69,7 +71,7 @@ class Permission:
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
-        self._granted_results = tuple(atoms for atoms in self._receive if any(map(_grants_by_name, atoms)))
+        self.results = ResultGrants(self._receive, self.receives)
         self.unrestricted_receive = self._receive == EVERYWHERE
         self.unrestricted_publish = publish == EVERYWHERE and not values
 
@@ -92,14 +94,19 @@ class Permission:
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
         permitted = self._receive_tree
-        if self.defines != NONE and NAME_ATTRIBUTE in attributes_of(wanted):
+        asks_for_results = NAME_ATTRIBUTE in attributes_of(wanted)
+        if self.defines != NONE and asks_for_results:
             permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))
         try:
-            return normal_form(all_of((permitted, wanted)), limits)
+            form = normal_form(all_of((permitted, wanted)), limits)
         except FilterError as error:
             if error.limit is None:
                 raise FilterNotPermittedError(f"never true: this user receives only {self.receives}") from error
             raise FilterError(f"{error.reason}, together with this user's permission", limit=error.limit) from error
+        if asks_for_results and self.results.form:
+            with suppress(FilterError):  # a filter that only just fits the limits does without the notices
+                return normal_form(all_of((any_of((permitted, NOTICES)), wanted)), limits)
+        return form
 
     def admits(self, payload: bytes) -> bool:
         """Tell whether the user may receive this publication."""
@@ -113,11 +120,11 @@ class Permission:
             return normal_matches(self._receive, values)
         if values[SCOPE_ATTRIBUTE] == self._scope:
             return True
-        return SHARED_ATTRIBUTE not in values and normal_matches(self._granted_results, values)
+        return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
     def result_grant(self) -> tuple[str, bytes] | None:
-        """Return the scope whose results the user gets, and the normal form of those granted by name; None for all."""
-        return None if self.unrestricted_receive else (self._scope, encode_normal(self._granted_results or NOTHING))
+        """Return the scope whose results the user gets, and the normal form of other granted ones; None for all."""
+        return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
     def may_define(self, name: str) -> bool:
         """Tell whether the user may define, replace and remove the condition of this name."""
@@ -167,10 +174,20 @@ class Permission:
         return f"Permission({self.user!r}, {self.role!r}, receives {self.receives}, publishes {self.publishes})"
 
 
-def _grants_by_name(atom: AnyAtom) -> bool:
-    if isinstance(atom, OneOf) or (isinstance(atom, Pattern) and atom.operator == "starts_with"):
-        return atom.attribute == NAME_ATTRIBUTE and not atom.negated
-    return False
+def role_warnings(roles: Mapping[str, Role]) -> list[str]:
+    """Return a warning for each role that grants a condition's results without its restriction of readings."""
+    warnings = []
+    for name, role in roles.items():
+        # The placeholder stays in the names of conditions, which are then each user's own.
+        granted = [one for one in unrestricted_grants(_of_user(role.receive, USER)[1]) if USER not in one]
+        if granted:
+            first = literal_text(granted[0])
+            warnings.append(
+                f"roles.{name}.receive grants ALL results of {', '.join(map(literal_text, granted))}, also those of "
+                f"readings that the role may not see. To restrict them: {with_condition(first)}. If "
+                f"that is intended: (condition == {first} and exists {SCOPE_ATTRIBUTE})"
+            )
+    return warnings
 
 
 def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:

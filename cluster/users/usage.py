@@ -13,6 +13,7 @@ class Usage(msgspec.Struct):
     publications_per_s: float = 0.0
     notifications_per_s: float = 0.0
     held_by: set[str] = msgspec.field(default_factory=set)
+    filter_bytes: int = 0
 
     def add(self, other: Usage) -> None:
         """Count further clients of the same user."""
@@ -20,4 +21,5 @@ class Usage(msgspec.Struct):
         self.subscriptions += other.subscriptions
         self.publications_per_s += other.publications_per_s
         self.notifications_per_s += other.notifications_per_s
+        self.filter_bytes += other.filter_bytes
         self.held_by |= other.held_by

@@ -409,11 +409,15 @@ class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
     not_kept: list[tuple[int, str]] = []
 
 
-class Done(Frame, frozen=True, array_like=True, tag=67, gc=False):
+class Done(Frame, frozen=True, array_like=True, omit_defaults=True, tag=67, gc=False):
     """The request is in effect: an opened subscription matches all that is published from now on; a closed one is
-    gone."""
+    gone.
+
+    warning: why the subscription will not get something that it asks for.
+    """
 
     request: int
+    warning: str = ""
 
 
 class Refused(Frame, frozen=True, array_like=True, tag=68, gc=False):

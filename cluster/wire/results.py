@@ -19,12 +19,23 @@ NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
 """Says under which permission the condition has received its readings."""
+PER_ATTRIBUTE: Final = HIDDEN + "per"
+"""Lists the attributes whose value in the result is that of every reading behind it, as `per_text` writes them.
+
+It is for permissions (`users/result_grants.py`), and is removed before a subscriber sees the result.
+"""
+PER_SEPARATOR: Final = "\n"
+STATE_NOTICES: Final = ("restarted", "ended")
+"""Results that report the loss of a condition's state, and contain nothing of any reading."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
 """The replacing keys of results begin with it."""
 
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)
-_RESERVED = {prefix: frozenset((SCOPE_ATTRIBUTE, *(prefix + one for one in _FACT_NAMES))) for prefix in ("", HIDDEN)}
+_RESERVED = {
+    prefix: frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, *(prefix + one for one in _FACT_NAMES)))
+    for prefix in ("", HIDDEN)
+}
 
 
 def _prefix(name: str) -> str:
@@ -34,6 +45,11 @@ def _prefix(name: str) -> str:
 def reserved_names(name: str) -> frozenset[str]:
     """Return the attribute names that the results of this condition do not take over from a reading."""
     return _RESERVED[_prefix(name)]
+
+
+def per_text(*names: str) -> str:
+    """Return the value of PER_ATTRIBUTE. It contains the text for a single name exactly if it lists that name."""
+    return PER_SEPARATOR + "".join(name + PER_SEPARATOR for name in names)
 
 
 def fact_attributes(name: str, scope: str, facts: Facts) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from cluster.conditions.definition import UNRESTRICTED
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
 from cluster.config import Config
@@ -81,6 +82,9 @@ class RunningConditions:
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = {one.name: one for one in message.definitions}
+            self._shared.conditions = {
+                one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED
+            }
             self._look()
             in_force = Send(COORDINATOR_PEER, DefinitionsInForce(message.version))
             self._parts.journal.then(lambda: self._shared.out.append(in_force))

@@ -271,7 +271,17 @@ class ContextSwitching:
                 yield from self._normalise(session, number, filing)
         except FilterError as error:
             raise FilterError(f"subscription {number}: {error.reason}", limit=error.limit) from error
+        self._check_quota(session, change)
         return change
+
+    def _check_quota(self, session: Session, change: ContextChange) -> None:
+        """Raise FilterError if the new values enlarge the user's filters beyond their quota."""
+        limit = session.permission.limits.filter_bytes
+        if limit is not None:
+            sizes = {number: len(one.form(session.permission, self._limits)) for number, one in change.filings.items()}
+            if reason := session.subscriptions.held.refusal(sizes, limit):
+                self._shared.counters["refused_subscriptions"] += 1
+                raise FilterError(reason, limit=limit)
 
     def _normalise(self, session: Session, number: int, filing: Filing) -> Iterator[int]:
         """Work out a filing's normal form, within the user's budget for filters. Raises FilterError."""

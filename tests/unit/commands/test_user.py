@@ -7,6 +7,7 @@ import json
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import Result
@@ -230,3 +231,28 @@ def test_an_empty_file_of_keys_does_not_block_disabling_a_user(path, cluster, wa
     assert "no JWKS" in cluster.failed
     in_force = decode(cluster.control.machine._shared.memory.users.document)
     assert (in_force.users["anna"].disabled, in_force.tokens.keys) == (True, good)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_check_says_why_a_user_gets_no_alarms(path, monkeypatch, is_running):
+    texts = {"warm": "t > 0 then when t > 8 per truck", "own": "t > 0 then when t > 8 per customer, truck"}
+    if is_running:
+        listed = [
+            {"name": name, "text": text, "of": [], "kind": "defined", "receives": "all"} for name, text in texts.items()
+        ]
+        admin = SimpleNamespace(conditions=lambda: asyncio.sleep(0, listed))
+        monkeypatch.setattr(user_change, "admin_for", lambda _: admin)
+    else:
+        (path.parents[1] / "mine.yaml").write_text(json.dumps({"data_directory": "data", "conditions": texts}))
+    path.parent.mkdir()
+    roles = "{acme: {receive: customer == 'acme'}, leaky: {receive: customer == 'acme' or condition == 'warm'}}"
+    write_users(path, f"roles: {roles}\nusers: {{acme: {{role: acme, certificate: a}}}}")
+    refused, partly, granted = (
+        user("check", "acme", "--filter", text)
+        for text in ("condition == 'warm'", "condition in ('warm', 'own')", "condition == 'own'")
+    )
+    assert (refused.exit_code, partly.exit_code, granted.exit_code) == (1, 0, 0)
+    assert refused.stdout.startswith("no: ")
+    for result in (refused, partly, granted):
+        assert ("add customer to the condition's `per`" in result.stdout) == (result is not granted)
+    assert "warning: roles.leaky.receive grants ALL results of" in granted.stderr

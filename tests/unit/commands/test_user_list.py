@@ -57,6 +57,7 @@ def test_rates_and_limits_are_shown_for_each_user(path, monkeypatch):
     assert (roof["connections"], roof["held_by"], roof["notifications_per_s"]) == (1, ["publications_per_s"], 0)
     assert roof["publications_per_s"] > 0
     assert (centre["connections"], centre["subscriptions"], centre["held_by"]) == (2, 1, ["subscriptions"])
+    assert centre["filter_bytes"] > roof["filter_bytes"] == 0
     assert (away["name"], away["connections"], away["held_by"]) == ("away", 0, [])
     heading, first, *_ = kittiwake("user", "list").stdout.splitlines()
     assert heading.index("HELD BY") == first.index("publications_per_s")

@@ -40,7 +40,7 @@ async def test_the_python_examples(capsys):
 
 
 def test_the_configuration():
-    assert config_from(yaml.safe_load(*blocks("yaml"))).definition("smog").of == ("centre",)
+    assert config_from(yaml.safe_load(blocks("yaml")[0])).definition("smog").of == ("centre",)
 
 
 @conversation

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner
@@ -14,17 +15,18 @@ from cluster.wire.columns import UINT32, UINT64, pack
 PAYLOAD = msgspec.msgpack.encode({"reason": "too much"})
 
 
-def resumed(window=100):
-    runner = ConditionRunner(Definition("c", "true", "every 1s"), ResultLimits(FilterLimits(), 256, 999, 999, 999), 99)
+def resumed(window=100, *, restarted=False):
+    definition = Definition("c", "true", "every 1s", restarted=restarted)
+    runner = ConditionRunner(definition, ResultLimits(FilterLimits(), 256, 999, 999, 999), 99)
     runner.receive(frames.Welcome(1, 1, 1, window, 1 << 20, 1 << 20, 256, 999, 1, True, bytes(4)), 0)
     return runner
 
 
-def tell(runner, *numbers, what="reading"):
-    """Give it results at the positions 100 + number; return its answer."""
+def tell(runner, *numbers, what="reading", offset=100):
+    """Give it results at the positions offset + number; return its answer."""
     count = len(numbers)
     columns = bytes(4 * count), bytes(8 * count), pack(UINT32, [len(PAYLOAD)] * count), b"", b"", PAYLOAD * count
-    positions = pack(UINT64, [100 + number for number in numbers])
+    positions = pack(UINT64, [offset + number for number in numbers])
     facts = [frames.Facts(number, what, None, 0) for number in numbers]
     return runner.receive(frames.Notify([("p", 1, 0)], *columns, positions, facts=facts), 0)
 
@@ -46,9 +48,11 @@ def test_after_a_gap_it_connects_anew_once_all_before_is_acknowledged():
     assert acknowledge(runner, 1) == [frames.Consumed(101), frames.Goodbye()]
 
 
-def test_nothing_is_published_of_a_rule_that_has_lost_its_state():
-    runner = resumed()
-    assert tell(runner, 1, what="restarted") == tell(runner, 2) == []
+@pytest.mark.parametrize(("restarted", "position"), [(False, 101), (True, 101), (False, 1)])
+def test_nothing_is_published_of_a_rule_that_has_lost_its_state(restarted, position):
+    """Only the very first result of a definition that has replaced another one may be `restarted`."""
+    runner = resumed(restarted=restarted)
+    assert tell(runner, 1, what="restarted", offset=position - 1) == tell(runner, 2) == []
     assert runner.report.outcome == "lost"
 
 

@@ -1,0 +1,168 @@
+"""Which results of conditions a role's `receive` grants.
+
+A result derives from many readings, so matching the filter is not enough: the mean of a whole city may carry the
+district of its last reading. An alternative (a conjunction) of the filter grants a result that it matches in two cases:
+
+    by name   it tests `condition` with `==`, `in` or `starts_with`. Any other test, such as `condition != 'faulty'`, is
+              taken to be about an ordinary attribute of readings
+    by key    the condition has a separate state for every attribute that the alternative tests. Then all readings
+              behind the result have the result's values for these, and the alternative grants each of them
+
+The proof for the second case travels in the result (`PER_ATTRIBUTE`) instead of being looked up in the definition,
+which may have been replaced while the result was queued. Whoever may get a condition's results also gets its
+`restarted` and `ended`, or it would go on trusting an alarm that the cluster has discarded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from cluster.conditions.definition import per_attributes
+from cluster.language.holds import conjunction_holds
+from cluster.language.normal import (
+    ABSENT,
+    NULL,
+    AnyAtom,
+    Conjunction,
+    Kinds,
+    Near,
+    NormalForm,
+    OneOf,
+    Pattern,
+    conjunctions_naming,
+)
+from cluster.language.printer import literal_text, name_text
+from cluster.language.tree import all_of, kind_test, member_of
+from cluster.messages import Definition
+from cluster.wire.results import (
+    NAME_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    PER_SEPARATOR,
+    SCOPE_ATTRIBUTE,
+    STATE_NOTICES,
+    per_text,
+    reserved_names,
+)
+
+NOTICES: Final = all_of((member_of("what", STATE_NOTICES), kind_test(SCOPE_ATTRIBUTE, "string")))
+"""What the matchers have to find beside the role's filter, as a notice has none of the attributes that it tests."""
+NAMED_MAX: Final = 3
+"""Conditions that one warning explains."""
+
+_FACTS: Final = reserved_names("")
+_IS_NOTICE: Final = OneOf("what", STATE_NOTICES)
+
+
+class ResultGrants:
+    """The results that one `receive` grants.
+
+    form: matches exactly these results, but not for the index: its atoms are neither sorted nor merged.
+    """
+
+    __slots__ = ("_by_key", "_by_name", "_receives", "form")
+
+    def __init__(self, receive: NormalForm, receives: str) -> None:
+        """receives: the text of `receive`."""
+        self._receives = receives
+        self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
+        self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
+        form: list[Conjunction] = []
+        for atoms in self._by_name:
+            form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _FACTS), _IS_NOTICE)]
+        for atoms in self._by_key:
+            proof = [Pattern(PER_ATTRIBUTE, "contains", per_text(name)) for name in sorted(_tested(atoms))]
+            form += [(*atoms, *proof), (*proof, _IS_NOTICE)]
+        self.form: NormalForm = tuple(form)
+
+    def covers(self, definition: Definition) -> bool:
+        """Return whether results of the condition can be granted."""
+        if definition.receives == self._receives:
+            return True
+        per = per_attributes(definition)
+        return any(_tested(atoms) <= per for atoms in self._by_key) or any(
+            conjunction_holds(tuple(_on_name(atoms)), {NAME_ATTRIBUTE: definition.name}) for atoms in self._by_name
+        )
+
+    def warning(self, form: NormalForm, definitions: Mapping[str, Definition]) -> str:
+        """Return why a subscription gets no results of conditions that it asks for, and what helps; else "".
+
+        form: the subscription's normal form. Only conditions that it names itself are named.
+        """
+        names = asked_names(form)
+        withheld = [definitions[name] for name in names if name in definitions and not self.covers(definitions[name])]
+        if withheld:
+            more = [f"The same holds for {len(withheld) - NAMED_MAX} more."] if len(withheld) > NAMED_MAX else []
+            return " ".join([*map(self._explained, withheld[:NAMED_MAX]), *more])
+        if names or not definitions or not conjunctions_naming(form, NAME_ATTRIBUTE):
+            return ""
+        if any(map(self.covers, definitions.values())):
+            return ""
+        return (
+            f"This user gets the results of no condition, as it receives only {self._receives}. A condition needs the "
+            "attributes that the role tests in its `per`, or the role has to name the condition."
+        )
+
+    def _explained(self, definition: Definition) -> str:
+        name, remedies = literal_text(definition.name), []
+        if self._by_key and not definition.of and not definition.rule.startswith("every "):
+            lacking = min((_tested(atoms) - per_attributes(definition) for atoms in self._by_key), key=len)
+            remedies.append(f"add {', '.join(map(name_text, sorted(lacking)))} to the condition's `per`")
+        example = with_condition(name, "RESTRICTION" if self._by_name else self._receives)
+        remedies.append(f"name in the role each condition that it is to get, as in receive: {example}")
+        return (
+            f"This user gets no results of the condition {name}: they may derive from readings outside of "
+            f"{self._receives}. To change that, {', or '.join(remedies)}."
+        )
+
+
+def with_condition(name: str, restriction: str = "RESTRICTION") -> str:
+    """Return a `receive` that grants a condition within the role's restriction. name: as a literal."""
+    return f"({restriction}) and (missing condition or condition == {name})"
+
+
+def asked_names(form: NormalForm) -> list[str]:
+    """Return the values that a normal form asks for in `condition`, by `==` or `in`."""
+    atoms = (atom for atoms in form for atom in _on_name(atoms) if isinstance(atom, OneOf) and not atom.negated)
+    return list(dict.fromkeys(value for atom in atoms for value in atom.values if isinstance(value, str)))
+
+
+def unrestricted_grants(receive: NormalForm) -> list[str]:
+    """Return the names, or their beginnings, of conditions that a role grants without the restriction of its readings.
+
+    A test of `condition_scope` in the same alternative marks the grant as intended.
+    """
+    by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
+    restrictions = [_tested(atoms) - _FACTS for atoms in receive if atoms not in by_name]
+    found: list[str] = []
+    for atoms in by_name if restrictions else ():
+        tested = _tested(atoms)
+        if SCOPE_ATTRIBUTE not in tested and not any(one <= tested for one in restrictions):
+            prefixes = (atom.text for atom in _on_name(atoms) if isinstance(atom, Pattern) and _grants_by_name(atom))
+            found += [*asked_names((atoms,)), *prefixes]
+    return list(dict.fromkeys(found))
+
+
+def _grants_by_name(atom: AnyAtom) -> bool:
+    if isinstance(atom, OneOf) or (isinstance(atom, Pattern) and atom.operator == "starts_with"):
+        return atom.attribute == NAME_ATTRIBUTE and not atom.negated
+    return False
+
+
+def _can_be_key(atoms: Conjunction) -> bool:
+    """Return whether a key can satisfy the atoms: its values are never absent or null, and never the facts."""
+    tested = _tested(atoms)
+    needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
+    return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)
+
+
+def _on_name(atoms: Conjunction) -> list[AnyAtom]:
+    return [atom for atom in atoms if not isinstance(atom, Near) and atom.attribute == NAME_ATTRIBUTE]
+
+
+def _tested(atoms: Conjunction) -> set[str]:
+    return {
+        name
+        for atom in atoms
+        for name in ((atom.latitude, atom.longitude) if isinstance(atom, Near) else (atom.attribute,))
+    }

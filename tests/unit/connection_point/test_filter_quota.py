@@ -1,0 +1,82 @@
+"""The quota for the size of a user's filters."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.errors import FilterError, RefusedError
+from cluster.testing import LocalCluster
+from tests.unit.conditions.helpers import rest
+from tests.unit.conversation import conversation
+
+LARGE = f"n > 0 or text == '{'x' * 400}'"
+"""Two fit into the quota."""
+
+
+def users(limit=1000):
+    role = {"publish": "all", "receive": "all", "limits": {"filter_bytes": limit}}
+    return {"roles": {"r": role}, "users": {"ana": {"role": "r"}, "bo": {"role": "r"}}}
+
+
+def connect(cluster, client_id, **options):
+    return cluster.connect(client_id, user=client_id.partition("/")[0], **options)
+
+
+async def usage(cluster):
+    found = (await cluster.admin.usage())["users"]["ana"]
+    return found["filter_bytes"] // 400, found["held_by"]
+
+
+@conversation
+async def test_the_quota_is_shared_by_the_sessions_of_one_user():
+    async with LocalCluster(users=users()) as cluster, connect(cluster, "ana/1") as first:
+        kept = await first.subscribe(LARGE)
+        async with connect(cluster, "ana/2") as second, connect(cluster, "bo") as other:
+            await second.subscribe(LARGE)
+            with pytest.raises(RefusedError, match=r"more, but the role's limits\.filter_bytes is 1,000") as refused:
+                await first.subscribe(LARGE)
+            assert (refused.value.code, refused.value.limit) == ("too_many", 1000)
+            assert await usage(cluster) == (2, ["filter_bytes"])
+            await other.subscribe(LARGE)
+            small = await first.subscribe("n > 0")
+            with pytest.raises(RefusedError):
+                await small.update(LARGE)
+            await kept.close()
+            assert await usage(cluster) == (1, [])
+            await small.update(LARGE)
+        await first.subscribe(LARGE)
+
+
+@conversation
+async def test_values_of_the_context_count():
+    async with LocalCluster(users=users()) as cluster, connect(cluster, "ana") as ana:
+        await ana.set_context(text="x")
+        stream = await ana.subscribe("text == $text")
+        with pytest.raises(FilterError, match="filter_bytes"):
+            await ana.set_context(text="x" * 1000)
+        await ana.publish({"text": "x"})
+        assert len(await rest(stream)) == 1
+        await ana.set_context(text="x" * 900)
+        with pytest.raises(RefusedError, match="filter_bytes"):
+            await ana.subscribe(LARGE)
+
+
+@conversation
+async def test_a_stored_session_over_the_quota_stays_whole_and_counts_until_it_ends():
+    async with LocalCluster(connection_points=2, users=users(None)) as cluster:
+        texts = [f"{LARGE} or n == {-n}" for n in range(4)]
+        async with connect(cluster, "ana/kept", durable=True, connection_point=1) as kept:
+            for text in texts:
+                await kept.subscribe(text)
+        await cluster.change_users(users())
+        await cluster.admin.scale(connection_points=1)
+        async with connect(cluster, "ana/new") as new:
+            with pytest.raises(RefusedError, match="filter_bytes"):
+                await new.subscribe("n > 0")
+            await new.publish({"n": 1})
+            kept = await connect(cluster, "ana/kept", durable=True)
+            streams = [await kept.subscribe(text) for text in texts]
+            assert [len(await rest(stream)) for stream in streams] == [1] * 4
+            await streams[0].update("n > 0")
+            await kept.close(end_session=True)
+            await new.subscribe(LARGE)
