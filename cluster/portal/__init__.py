@@ -3,6 +3,7 @@
     question    what a visitor asks for, and the filter of its subscription
     series      one quantity at one station: the newest reading, running means, when a limit was crossed
     stations    all series of one quantity
+    city_clock  the time of their newest reading, despite sensors with a wrong clock
     picture     the answer to one question, as frames
     viewers     who looks at which picture, and which frames each viewer is due
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 
+from cluster.portal.city_clock import CityClock
 from cluster.portal.series import HoursNeeded, Measurement, StationRow, StationSeries
 
 STATIONS_MAX = 5_000
@@ -17,15 +18,14 @@ class Stations:
     """The series of one quantity, by station.
 
     rows:    each station as of the last call of `take_changes`.
-    clock_s: the time of the newest reading; it goes back when a series starts again. None before the first.
     crowded: whether a station was displaced.
     """
 
     def __init__(self, needed: HoursNeeded) -> None:
         self.series: OrderedDict[str, StationSeries] = OrderedDict()
         self.rows: dict[str, StationRow] = {}
-        self.clock_s: float | None = None
         self.crowded = False
+        self._clock = CityClock(self.series)
         self._needed = needed
         self._touched: dict[str, None] = {}
 
@@ -36,9 +36,8 @@ class Stations:
             self.series.move_to_end(name)
             before_s = series.newest.time_s
             series.take(reading, publisher, accepted_s)
-            started_again = series.newest.time_s < before_s
-            if series.newest is reading and (self.clock_s is None or reading.time_s > self.clock_s or started_again):
-                self.clock_s = reading.time_s
+            if series.newest is reading:
+                self._clock.take(series, accepted_s, started_again=reading.time_s < before_s)
 
     def fill(self, name: str, readings: Sequence[Measurement]) -> None:
         """Take a station's readings from the history, oldest first."""
@@ -50,7 +49,12 @@ class Stations:
         """Remove all stations."""
         self.series.clear()
         self._touched = dict.fromkeys(self.rows)
-        self.clock_s, self.crowded = None, False
+        self._clock, self.crowded = CityClock(self.series), False
+
+    @property
+    def clock_s(self) -> float | None:
+        """The time of the newest reading, as `CityClock` finds it; None before the first."""
+        return self._clock.time_s
 
     @property
     def is_live(self) -> bool:
@@ -59,8 +63,10 @@ class Stations:
 
     def take_changes(self) -> dict[str, StationRow | None]:
         """Bring `rows` up to date and return those that have changed; None for a station that was removed."""
-        if self._touched and self.series and not self.is_live:
-            self.clock_s = max(series.newest.time_s for series in self.series.values())
+        if self._touched and self.series:
+            self._clock.vote()
+            if not self.is_live:
+                self._clock.time_s = max(series.newest.time_s for series in self.series.values())
         changes: dict[str, StationRow | None] = {}
         for name in self._touched:
             if name not in self.series:

@@ -85,3 +85,50 @@ def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):
         changes = stations.take_changes()
         assert sorted(stations.rows) == kept
     assert (changes["a"], stations.crowded) == (None, True)
+
+
+NOW, UNSET, FAR_AHEAD = 490_000, 263_000, 1_130_000  # hours: the years 2025, 2000 and 2098
+
+
+def clock_after(stations, names, hour, run, accepted_hour=NOW):
+    for name in names:
+        stations.take(name, at(hour, 1), run, 3600 * accepted_hour)
+    stations.take_changes()
+    return stations.clock_s / 3600
+
+
+@pytest.mark.parametrize("wrong", [UNSET, NOW - 4, FAR_AHEAD])
+def test_one_sensor_with_a_wrong_clock_does_not_move_the_clock_of_the_map(wrong):
+    stations = Stations(NEEDED)
+    assert clock_after(stations, "abcde", NOW, RUN) == NOW
+    for step in range(3):
+        assert clock_after(stations, "a", wrong + step / 4, OTHER_RUN) == NOW
+    assert clock_after(stations, "a", NOW + 1, ("city", 3), NOW + 1) == NOW + 1
+
+
+def test_wrong_clocks_that_disagree_are_no_majority():
+    stations = Stations(NEEDED)
+    clock_after(stations, "abcde", NOW, RUN)
+    clock_after(stations, "ab", UNSET, OTHER_RUN)
+    assert clock_after(stations, "c", FAR_AHEAD, OTHER_RUN) == NOW
+
+
+def test_a_wrong_clock_that_is_heard_first_is_outvoted():
+    stations = Stations(NEEDED)
+    clock_after(stations, "a", FAR_AHEAD, RUN)
+    assert clock_after(stations, "bc", NOW, RUN) == NOW
+
+
+def test_the_clock_goes_back_with_most_stations_and_those_that_ended_long_ago_have_no_vote():
+    stations = Stations(NEEDED)
+    clock_after(stations, "stuvwxyz", 7000, RUN)
+    assert clock_after(stations, "abcde", 8000, RUN) == 8000
+    assert clock_after(stations, "ab", 1, OTHER_RUN) == 8000
+    assert clock_after(stations, "c", 2, OTHER_RUN) == 2
+    assert clock_after(stations, "d", 3, OTHER_RUN) == 3
+
+
+def test_the_first_station_that_is_back_after_an_outage_moves_the_clock():
+    stations = Stations(NEEDED)
+    clock_after(stations, "abcde", NOW - 500, RUN, NOW - 500)
+    assert clock_after(stations, "a", NOW, OTHER_RUN) == NOW
