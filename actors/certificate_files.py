@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import logging
 import os
 import ssl
@@ -17,6 +18,9 @@ from cluster.errors import ConfigError
 WEB = ("h2", "http/1.1", "http/1.0")
 """Offered for no other reason than to notice a browser, which asks for one of them. Without them a handshake without a
 common protocol would look like one with a client that asks for none."""
+
+_ALTERNATIVE_NAMES = bytes.fromhex("551d11")
+"""The object identifier of the extension subjectAltName."""
 
 log = logging.getLogger("kittiwake")
 
@@ -89,7 +93,7 @@ def read_certificate(files: TlsFiles, setting: str = "client_port.tls") -> tuple
         # OpenSSL would ask for the password of an encrypted key at the terminal.
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")
         with open(files.certificate, encoding="ascii", errors="replace") as file:
-            ends_s = min(map(_end, _certificates(file.read())))
+            ends_s = min(map(_end, certificates_in(file.read())))
     except (OSError, ValueError) as error:  # SSLError is an OSError
         pair = f"certificate {files.certificate}, key {files.key}"
         raise ConfigError(
@@ -113,7 +117,7 @@ def _why(error: Exception, expected: str) -> str:
     return error.strerror or str(error)
 
 
-def _certificates(text: str) -> list[bytes]:
+def certificates_in(text: str) -> list[bytes]:
     """Return the certificates of a PEM file, in DER."""
     begin, end = ssl.PEM_HEADER, ssl.PEM_FOOTER
     return [ssl.PEM_cert_to_DER_cert(begin + part.partition(end)[0] + end) for part in text.split(begin)[1:]]
@@ -125,12 +129,31 @@ def _end(certificate: bytes) -> float:
     It is read from the bytes here, as the library `cryptography` would take 20 MB in each process. OpenSSL has accepted
     the certificate before, so its form is right.
     """
-    (_, whole), *_ = _elements(certificate)
-    (_, signed), *_ = _elements(whole)
-    fields = [field for tag, field in _elements(signed) if tag != 0xA0]  # without the version, which is optional
+    fields = [field for tag, field in _fields(certificate) if tag != 0xA0]  # without the version, which is optional
     _, (tag, until) = _elements(fields[3])  # after the serial number, the algorithm and the issuer
     form = "%y%m%d%H%M%SZ" if tag == 0x17 else "%Y%m%d%H%M%SZ"
     return datetime.strptime(until.decode("ascii"), form).replace(tzinfo=UTC).timestamp()
+
+
+def hosts_of(certificate: bytes) -> list[str]:
+    """Return the DNS names and IP addresses of a certificate that OpenSSL has accepted."""
+    for tag, field in _fields(certificate):
+        for _, extension in _elements(_elements(field)[0][1]) if tag == 0xA3 else []:
+            (_, identifier), *_, (_, value) = _elements(extension)
+            if identifier == _ALTERNATIVE_NAMES:
+                return [
+                    name.decode("ascii", "replace") if kind == 0x82 else str(ipaddress.ip_address(name))
+                    for kind, name in _elements(_elements(value)[0][1])
+                    if kind in (0x82, 0x87)  # dNSName, iPAddress
+                ]
+    return []
+
+
+def _fields(certificate: bytes) -> list[tuple[int, bytes]]:
+    """Return the elements of the part of a certificate that is signed."""
+    (_, whole), *_ = _elements(certificate)
+    (_, signed), *_ = _elements(whole)
+    return _elements(signed)
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:

@@ -27,7 +27,7 @@ and to give it up wastes what the handshake has cost. The time in which it waits
 UNDERWAY = 4096
 """Connections without a finished handshake; one more ends the oldest, which is the first to give up anyway."""
 REFRESH_S = 60.0
-"""How often the files are looked at."""
+"""How often the files are checked while no client connects, so that the expiry metric stays current."""
 READ_BYTES = 64 << 10
 
 
@@ -67,7 +67,8 @@ class Handshakes:
             self._changed.notify()
 
     def begin(self, client: TlsSocket) -> None:
-        """Give a new connection its time."""
+        """Give a new connection its time, and the certificate that the files hold now."""
+        self.files.refresh()
         if len(self._underway) >= UNDERWAY:
             next(iter(self._underway)).give_up(f"{UNDERWAY} connections shake hands")
         self.wait(client, HELLO_S)

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import ssl
 from collections.abc import Callable
 from pathlib import Path
 
 from actors.asking import read_status
+from actors.certificate_files import certificates_in, hosts_of
 from actors.run_files import read_run_file
 from cluster.client import Client, Connector, connect
 from cluster.client.address import parse_address
-from cluster.client.tls import ALPN, refused
-from cluster.config import Config
+from cluster.client.tls import ALPN, TlsError, refused
+from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.loopback import is_loopback
 
 SECRET_FILE = "web.secret"
 CONNECT_S = 5.0
+
+_known_certificates: dict[str, list[bytes]] = {}
+"""By file, the newest first. They outlive a client, as the page connects only while it is viewed."""
 
 
 def secret_file(config: Config) -> Path:
@@ -66,13 +71,11 @@ def local_client(
         async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
             host, port = parse_address(address or await _any_address(config))
             host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
-            context = _tls_context(config)
-            if password is not None and context is None and not is_loopback(host):
+            if config.client_port.tls is not None:
+                return await _open_tls(config, config.client_port.tls, factory, host, port)
+            if password is not None and not is_loopback(host):
                 raise ConnectionRefusedError(f"the secret of {user} would go to {host} in clear")
-            try:
-                transport, _ = await asyncio.get_running_loop().create_connection(factory, host, port, ssl=context)
-            except ssl.SSLError as error:
-                raise refused(error, f"{host}:{port}") from error
+            transport, _ = await asyncio.get_running_loop().create_connection(factory, host, port)
             return transport
 
         return connector
@@ -98,17 +101,48 @@ async def _any_address(config: Config) -> str:
     return random.choice(addresses)
 
 
-def _tls_context(config: Config) -> ssl.SSLContext | None:
-    """Return what trusts `web.ca`, or else exactly the cluster's own certificate, under whichever name."""
-    files = config.client_port.tls
-    if files is None:
-        return None
+async def _open_tls(
+    config: Config, files: TlsFiles, factory: Callable[[], asyncio.Protocol], host: str, port: int
+) -> asyncio.Transport:
+    """Connect, trusting `web.ca`, or else exactly the cluster's own certificate under whichever name."""
+    certificates = _own_certificates(files.certificate)
+    names = []
     if config.web.ca is not None:
         context = ssl.create_default_context(cafile=config.web.ca)
-    else:
-        chain = Path(files.certificate).read_text(encoding="ascii", errors="ignore")
-        context = ssl.create_default_context(cadata=chain.partition(ssl.PEM_FOOTER)[0] + ssl.PEM_FOOTER)
+        # The page connects by address, which a public authority's certificate does not name.
+        names = [name.replace("*", "web") for one in certificates for name in hosts_of(one)[:1]]
+    elif certificates:
+        context = ssl.create_default_context(cadata=b"".join(certificates))
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.check_hostname = False
+    else:
+        raise TlsError(f"client_port.tls: {files.certificate} cannot be read, or has no certificate in PEM form")
     context.set_alpn_protocols([ALPN])
-    return context
+    loop = asyncio.get_running_loop()
+    for name in dict.fromkeys([*names, host]):  # on another machine the file may hold another certificate
+        try:
+            transport, _ = await loop.create_connection(factory, host, port, ssl=context, server_hostname=name)
+        except ssl.SSLCertVerificationError as error:
+            reason = error.verify_message.rstrip(".")
+        except ssl.SSLError as error:
+            raise refused(error, f"{host}:{port}") from error
+        else:
+            return transport
+    raise TlsError(
+        f"the certificate of {host}:{port} is refused: {reason}; the page trusts the certificate in client_port.tls, "
+        "or with web.ca one of these authorities for the same name"
+    )
+
+
+def _own_certificates(path: str) -> list[bytes]:
+    """Return the certificate in the file and the one before it, in DER.
+
+    During a renewal a connection point shows the former certificate until it can use the new files.
+    """
+    known = _known_certificates.setdefault(path, [])
+    with contextlib.suppress(OSError, ValueError, IndexError):  # the file is being replaced
+        newest = certificates_in(Path(path).read_text(encoding="ascii", errors="ignore"))[0]
+        if newest not in known[:1]:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=newest)  # raises if it is damaged
+            known[:] = [newest, *known[:1]]
+    return known

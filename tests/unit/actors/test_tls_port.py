@@ -234,7 +234,6 @@ async def test_a_new_certificate_takes_effect_while_clients_stay(authority: Auth
         publishing = asyncio.create_task(publish())
         for new, old in zip(successor.certificate(LOOPBACK), pair, strict=True):
             new.replace(old)
-        files_of(cluster).refresh()
         async with connect(url_of(cluster), ca=successor.file, **PATIENT) as late:
             await serves(late, 1)
         with pytest.raises(ConnectionLostError, match="is refused"):
@@ -303,7 +302,7 @@ def test_the_end_of_a_certificate_is_read_as_the_library_reads_it(authority: Aut
     for expired in (False, True):
         certificate, _ = authority.certificate("a-name.example", LOOPBACK, expired=expired)
         text = certificate.read_text() + authority.file.read_text()
-        found = [certificate_files._end(one) for one in certificate_files._certificates(text)]
+        found = [certificate_files._end(one) for one in certificate_files.certificates_in(text)]
         until = [one.not_valid_after_utc.timestamp() for one in x509.load_pem_x509_certificates(text.encode())]
         assert found == until
 
