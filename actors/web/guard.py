@@ -8,12 +8,18 @@ rebound and is always accepted as `Host`.
 from __future__ import annotations
 
 import ipaddress
+import logging
 from urllib.parse import urlsplit
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from cluster.config import WebSettings
+
+REFUSALS_LOGGED_MAX = 100
+"""Distinct names and origins; visitors choose them, and must not be able to fill the log."""
+
+log = logging.getLogger("kittiwake.web")
 
 
 def install(app: web.Application, settings: WebSettings) -> None:
@@ -22,15 +28,26 @@ def install(app: web.Application, settings: WebSettings) -> None:
     hosts = {"localhost", settings.host.lower(), *names}
     city_policy = _content_security_policy(settings.tiles, settings.embed)
     other_policy = _content_security_policy(None, [])
+    logged: set[str] = set()
+
+    def refusal(reason: str, hint: str = "") -> web.HTTPForbidden:
+        # A browser hides the answer to a script's request, so the log is where an operator learns of it.
+        if reason not in logged and len(logged) < REFUSALS_LOGGED_MAX:
+            logged.add(reason)
+            log.warning("%s%s", reason, hint)
+        return web.HTTPForbidden(text=reason)
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         host = _host_name(f"//{request.host}")
         if host not in hosts and _ip_address(host) is None:
-            raise web.HTTPForbidden(text=f"this page is not served under the name {host!r}; web.names lists its names")
+            raise refusal(f"this page is not served under the name {host[:256]!r}; web.names lists its names")
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != request.host and _host_name(origin) not in names:
-            raise web.HTTPForbidden(text=f"requests from the site {origin!r} are refused: it is not in web.names")
+            raise refusal(
+                f"requests from the site {origin[:256]!r} are refused: it is not in web.names",
+                "; if that is this page behind a proxy, add the name and let the proxy pass the Host header on",
+            )
         return await handler(request)
 
     async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
@@ -51,7 +68,8 @@ def visitor_address(request: web.Request, settings: WebSettings) -> str:
     forwarded = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")
     address = _ip_address(request.remote or "")
     while address is not None and forwarded and any(address in proxy for proxy in proxies):
-        earlier = _ip_address(forwarded.pop().strip())
+        entry = forwarded.pop().strip()
+        earlier = _ip_address(entry) or _ip_address(_host_name(f"//{entry}"))  # some proxies add the port
         if earlier is None:
             break
         address = earlier

@@ -65,6 +65,15 @@ async def test_nothing_is_answered_without_the_key_and_nothing_acts_with_it(tmp_
         await console.ask("status", 401, "")
 
 
+async def test_the_key_has_a_header_of_its_own_and_leaves_authorization_to_a_proxy(tmp_path):
+    async with console_of(tmp_path) as console:
+        for token, status in ((console.key, 200), ("wrong", 403), ("", 403)):
+            headers = {"Authorization": "Basic YW5hOnNlY3JldA==", "X-Kittiwake-Token": token}
+            answer = await console.http.post("/cluster/status", headers=headers)
+            assert answer.status == status
+            assert "WWW-Authenticate" not in answer.headers
+
+
 async def test_a_login_needs_the_role_operator_and_ends_with_it(tmp_path, monkeypatch):
     set_users(tmp_path)
     async with console_of(tmp_path) as console:

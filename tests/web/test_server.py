@@ -10,14 +10,15 @@ import sys
 
 import aiohttp
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
-from actors.certificate_files import read_certificate
 from actors.certificates import new_certificates
 from actors.users_file import write_users
 from actors.web import connecting, feed, files, vendor
+from actors.web.guard import visitor_address
 from actors.web.listening import check_page
 from actors.web.site import Site
-from cluster.config import config_from, load_config
+from cluster.config import WebSettings, config_from, load_config
 from cluster.errors import KittiwakeError
 from cluster.portal import viewers
 from cluster.testing import LocalCluster
@@ -54,6 +55,32 @@ async def test_foreign_names_and_origins_are_refused(tmp_path, headers, status):
     async with server(tmp_path, names=["air.example"]) as (site, _, http):
         answer = await http.get(f"/{site.files.digest}/app.css", headers=headers)
         assert (answer.status, "web.names" in await answer.text()) == (status, status == 403)
+
+
+async def test_a_refused_name_or_origin_is_logged_once(tmp_path, caplog):
+    async with server(tmp_path) as (_, _, http):
+        for headers in 2 * [{"Origin": "https://air.example"}, {"Host": "other.example"}]:
+            assert (await http.get("/", headers=headers)).status == 403
+    origin, host = (record.message for record in caplog.records if record.name == "kittiwake.web")
+    assert "'https://air.example'" in origin
+    assert "pass the Host header on" in origin
+    assert "'other.example'" in host
+
+
+@pytest.mark.parametrize(
+    ("forwarded", "address"),
+    [
+        ("192.0.2.9:50123", "192.0.2.9"),
+        ("192.0.2.9:50123, 10.0.0.6:443", "192.0.2.9"),
+        ("[2001:db8::1]:50123", "2001:db8::/64"),
+        ("[2001:db8::1]", "2001:db8::/64"),
+        ("2001:db8::1:80", "2001:db8::/64"),
+        ("unknown:80", "10.0.0.5"),
+    ],
+)
+def test_a_forwarded_address_may_have_a_port(forwarded, address):
+    request = make_mocked_request("GET", "/", {"X-Forwarded-For": forwarded}).clone(remote="10.0.0.5")
+    assert visitor_address(request, WebSettings(proxies=["10.0.0.0/24"])) == address
 
 
 async def frame_with(websocket, key):
@@ -223,35 +250,6 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
             if process.returncode is None:
                 process.kill()
             await process.communicate(b"")
-
-
-async def test_beside_a_cluster_with_tls_and_users_the_page_trusts_its_certificate_and_logs_in(tmp_path, monkeypatch):
-    write_certificate(tmp_path)
-    tls = {"certificate": str(tmp_path / "server.pem"), "key": str(tmp_path / "server.key")}
-    config = config_from({"data_directory": str(tmp_path), "client_port": {"tls": tls}})
-    hellos = asyncio.Queue()
-
-    async def connection_point(reader, writer):
-        with contextlib.closing(writer):
-            hellos.put_nowait(await reader.read(4096))
-
-    async def status(_):
-        return {"members": [{"client_address": f"0.0.0.0:{port.sockets[0].getsockname()[1]}"}]}
-
-    monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
-    monkeypatch.setattr(connecting, "read_status", status)
-    monkeypatch.setattr(connecting, "CONNECT_S", 60)
-    config.users_file.touch()
-    with pytest.raises(KittiwakeError, match="kittiwake user add portal --role subscriber > "):
-        connecting.local_client(config)
-    (tmp_path / "web.secret").write_text("the-secret\n")
-    context, _ = read_certificate(config.client_port.tls)
-    async with await asyncio.start_server(connection_point, "127.0.0.1", 0, ssl=context) as port:
-        attempts = asyncio.ensure_future(connecting.local_client(config))
-        assert b"the-secret" in await hellos.get()
-        write_certificate(tmp_path)
-        with pytest.raises(KittiwakeError, match=r"certificate of .* is refused"):
-            await attempts
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,11 @@
-"""The console's requests: `POST /cluster/NAME` with a JSON object, and the key or a login's token as `Bearer`.
+"""The console's requests: `POST /cluster/NAME` with a JSON object, and the key or a login's token.
+
+The page sends the token as `X-Kittiwake-Token`, which leaves `Authorization` to a proxy with a login of its own. Other
+callers may send it as `Authorization: Bearer`.
 
 The page asks again when it has its answer, and only while it is visible, so nothing waits here for a slow browser.
-An error is `{"error": ...}`: status 400 for the request, 401 for the key, 503 if the cluster does not answer.
+An error is `{"error": ...}`: status 400 for the request, 401 for the key, 503 if the cluster does not answer. With
+`X-Kittiwake-Token` a refused key has status 403, since a browser takes 401 for a refusal of the proxy's password.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ Offset = Annotated[int, Meta(ge=0, le=1 << 53)]
 RECIPIENTS_SHOWN: Final = 100
 LISTENERS_MAX = 16
 SAMPLE_KEPT_S = 3.0
+TOKEN_HEADER: Final = "X-Kittiwake-Token"
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
@@ -109,7 +114,8 @@ class _Console:
                 return await self._listen(request, login)
             return _json(await self._document(name, request, login))
         except AccessDenied as error:
-            return _json({"error": str(error), "users": not (await self._access.gate()).is_open}, 401)
+            status = 403 if TOKEN_HEADER in request.headers else 401
+            return _json({"error": str(error), "users": not (await self._access.gate()).is_open}, status)
         except FilterError as error:
             return _json({"error": error.reason, "position": error.position}, 400)
         except (msgspec.DecodeError, UnicodeDecodeError, RejectedError) as error:
@@ -204,7 +210,7 @@ class _Console:
 
 
 def _token(request: web.Request) -> str:
-    return request.headers.get("Authorization", "").removeprefix("Bearer ")
+    return request.headers.get(TOKEN_HEADER, request.headers.get("Authorization", "").removeprefix("Bearer "))
 
 
 async def _body(request: web.Request, kind: type[T]) -> T:

@@ -21,7 +21,7 @@ export function setToken(token) {
 
 /** @param {string} name @param {object} body @param {AbortSignal} signal */
 export function post(name, body, signal) {
-  const headers = { Authorization: `Bearer ${encodeURIComponent(session.token)}`, "Content-Type": "application/json" };
+  const headers = { "X-Kittiwake-Token": encodeURIComponent(session.token), "Content-Type": "application/json" };
   return fetch(`cluster/${name}`, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 
@@ -37,7 +37,7 @@ export async function ask(name, body = {}) {
   try {
     const response = await post(name, body, AbortSignal.timeout(PATIENCE_MS));
     const answer = await documentOf(response);
-    if (response.status === 401 && token === session.token) session.denied = answer;
+    if (response.status === 403 && "users" in answer && token === session.token) session.denied = answer;
     return answer;
   } catch {
     return { error: "the web process does not answer" };
