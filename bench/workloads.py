@@ -1,4 +1,4 @@
-"""The five workloads: filters and publications, made again exactly by their seed.
+"""Five workloads and three variants: filters and publications, reproducible by their seed.
 
     opensense  readings of four pollutants by 30 sensors in Zurich; a filter takes a random reading's type and
                value with a random operator of < <= == > >=, a fifth are time ranges (cupus-d451-2013 section 6)
@@ -10,6 +10,10 @@
                or Zipf 0.8 (sensor-cloud-2009 section 6)
     geofence   gas, a box of 2 % of the city's side in latitude and longitude, and a threshold; people and sensors crowd
                towards the centre
+
+    sgim-outside   x < lo or x > hi on one health attribute: an alarm (the second shape of sensor-cloud-2009 5.1)
+    sgim-pair      x < lo and y > hi on two values that are measured together (its third shape)
+    geofence-even  geofence with people and sensors spread evenly over the city
 
 The papers give the kinds of filter and the sizes, not the data. Where they leave a choice (how many values a string
 attribute has, how wide a range is), it is made so that a publication matches about as many subscriptions as in figures
@@ -31,10 +35,11 @@ from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf, Patter
 Publication = dict[str, bool | int | float | str | None]
 Condition = tuple[str, str, int | float | str, int | float | str]
 """(attribute, operator, operand, second operand). Operators: those of the language on one operand, `between`,
-and `inside` (greater than the operand and less than the second one)."""
+`inside` (greater than the operand and less than the second one) and `outside` (less than the operand or greater than
+the second one)."""
 Conditions = list[Condition]
 
-NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence")
+NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence", "sgim-outside", "sgim-pair", "geofence-even")
 
 
 @dataclass
@@ -67,20 +72,20 @@ def workload(name: str, subscriptions: int, publications: int, seed: int, distri
 def source(name: str, subscriptions: int, publications: int, seed: int, distribution: str = "uniform") -> Source:
     """Return a workload as conditions, for when a million texts would be too many to parse.
 
-    distribution: uniform or zipf (exponent 0.8), for sgim only. Raises ValueError for unknown names.
+    distribution: uniform or zipf (exponent 0.8), for sgim and its variants only. Raises ValueError for unknown names.
     """
     if name not in NAMES:
         raise ValueError(f"unknown workload {name!r}: one of {', '.join(NAMES)}")
-    if distribution not in ("uniform", "zipf") or (distribution == "zipf" and name != "sgim"):
+    if distribution not in ("uniform", "zipf") or (distribution == "zipf" and not name.startswith("sgim")):
         raise ValueError(f"no distribution {distribution!r} for {name}")
     filters = random.Random(f"{name} {seed} filters")
     rest = random.Random(f"{name} {seed} publications")
     if name == "silbops":
         return _silbops(filters, rest, subscriptions, publications)
-    if name == "sgim":
-        return _sgim(filters, rest, subscriptions, publications, distribution)
-    if name == "geofence":
-        return _geofence(filters, rest, subscriptions, publications)
+    if name.startswith("sgim"):
+        return _sgim(name, filters, rest, subscriptions, publications, distribution)
+    if name.startswith("geofence"):
+        return _geofence(filters, rest, subscriptions, publications, crowded=name == "geofence")
     data = _OPENSENSE if name == "opensense" else _ZGAIR
     return _readings(data, random.Random(f"{name} data"), filters, rest, subscriptions, publications)
 
@@ -119,6 +124,8 @@ def text(conditions: Conditions) -> str:
             parts.append(f"{attribute} between {shown} and {second!r}")
         elif operator == "inside":
             parts.append(f"{attribute} > {shown} and {attribute} < {second!r}")
+        elif operator == "outside":
+            parts.append(f"({attribute} < {shown} or {attribute} > {second!r})")
         else:
             parts.append(f"{attribute} {operator} {shown}")
     return " and ".join(parts)
@@ -126,26 +133,27 @@ def text(conditions: Conditions) -> str:
 
 def form(conditions: Conditions) -> NormalForm:
     """Return the normal form that parsing the text gives."""
-    atoms: list[AnyAtom] = []
-    for attribute, operator, operand, second in conditions:
-        if operator == "==":
-            atoms.append(OneOf(attribute, (operand,)))
-        elif operator == "!=":
-            atoms.append(OneOf(attribute, (operand,), True))
-        elif operator == "starts_with":
-            assert isinstance(operand, str)
-            atoms.append(Pattern(attribute, "starts_with", operand))
-        else:
-            assert not isinstance(operand, str)
-            assert not isinstance(second, str)
-            if operator in ("between", "inside"):
-                is_open = operator == "inside"
-                atoms.append(Interval(attribute, operand, second, is_open, is_open))
-            elif operator in ("<", "<="):
-                atoms.append(Interval(attribute, None, operand, False, operator == "<"))
-            else:
-                atoms.append(Interval(attribute, operand, None, operator == ">", False))
-    return (tuple(atoms),)
+    return tuple(itertools.product(*map(_alternatives, conditions)))
+
+
+def _alternatives(condition: Condition) -> tuple[AnyAtom, ...]:
+    """Return the atoms of which one must hold."""
+    attribute, operator, operand, second = condition
+    if operator in ("==", "!="):
+        return (OneOf(attribute, (operand,), operator == "!="),)
+    if operator == "starts_with":
+        assert isinstance(operand, str)
+        return (Pattern(attribute, "starts_with", operand),)
+    assert not isinstance(operand, str)
+    assert not isinstance(second, str)
+    if operator == "outside":
+        return Interval(attribute, None, operand, False, True), Interval(attribute, second, None, True, False)
+    if operator in ("between", "inside"):
+        is_open = operator == "inside"
+        return (Interval(attribute, operand, second, is_open, is_open),)
+    if operator in ("<", "<="):
+        return (Interval(attribute, None, operand, False, operator == "<"),)
+    return (Interval(attribute, operand, None, operator == ">", False),)
 
 
 # ---- opensense and zgair: a fixed set of readings ----
@@ -340,10 +348,18 @@ _HEALTH = (
     "skin_conductance",
     "systolic_pressure",
 )
+_PAIRS = (
+    ("blood_glucose", "skin_conductance"),
+    ("body_temperature", "heart_rate"),
+    ("diastolic_pressure", "systolic_pressure"),
+    ("oxygen_saturation", "respiration_rate"),
+)
 _LEVELS = 10_000
 
 
-def _sgim(filters: random.Random, rest: random.Random, subscriptions: int, count: int, distribution: str) -> Source:
+def _sgim(
+    name: str, filters: random.Random, rest: random.Random, subscriptions: int, count: int, distribution: str
+) -> Source:
     cumulated: list[float] = []
     if distribution == "zipf":
         cumulated = list(itertools.accumulate((level + 1) ** -0.8 for level in range(_LEVELS)))
@@ -353,17 +369,23 @@ def _sgim(filters: random.Random, rest: random.Random, subscriptions: int, count
             return bisect.bisect_left(cumulated, rng.random() * cumulated[-1]) / 100
         return round(rng.random() * 100, 4)
 
-    def conditions() -> Iterator[Conditions]:
-        for _ in range(subscriptions):
-            made: Conditions = []
-            for attribute in sorted(filters.sample(_HEALTH, filters.randint(1, 5))):
-                low, high = sorted((draw(filters), draw(filters)))
-                if low == high:
-                    high = low + 0.01
-                made.append((attribute, "inside", low, high))
-            yield made
+    def bounds() -> tuple[float, float]:
+        low, high = sorted((draw(filters), draw(filters)))
+        return low, low + 0.01 if low == high else high
 
-    return Source(conditions(), lambda: [{attribute: draw(rest) for attribute in _HEALTH} for _ in range(count)])
+    def conditions() -> Conditions:
+        if name == "sgim-outside":
+            return [(filters.choice(_HEALTH), "outside", *bounds())]
+        if name == "sgim-pair":
+            (first, second), (low, high) = filters.choice(_PAIRS), bounds()
+            return [(first, "<", low, 0), (second, ">", high, 0)]
+        attributes = sorted(filters.sample(_HEALTH, filters.randint(1, 5)))
+        return [(attribute, "inside", *bounds()) for attribute in attributes]
+
+    return Source(
+        (conditions() for _ in range(subscriptions)),
+        lambda: [{attribute: draw(rest) for attribute in _HEALTH} for _ in range(count)],
+    )
 
 
 # ---- geofence ----
@@ -374,11 +396,12 @@ _BOX = 0.02
 _CROWDING = 0.126  # standard deviation of places, in sides: five times the density of an even spread where people are
 
 
-def _geofence(filters: random.Random, rest: random.Random, subscriptions: int, count: int) -> Source:
+def _geofence(filters: random.Random, rest: random.Random, subscriptions: int, count: int, *, crowded: bool) -> Source:
+    def share(rng: random.Random) -> float:
+        return min(max(rng.gauss(0.5, _CROWDING), 0.0), 1.0) if crowded else rng.random()
+
     def place(rng: random.Random) -> tuple[float, float]:
-        south = min(max(rng.gauss(0.5, _CROWDING), 0.0), 1.0)
-        west = min(max(rng.gauss(0.5, _CROWDING), 0.0), 1.0)
-        return _SOUTH + _SIDE_LATITUDE * south, _WEST + _SIDE_LONGITUDE * west
+        return _SOUTH + _SIDE_LATITUDE * share(rng), _WEST + _SIDE_LONGITUDE * share(rng)
 
     def value(rng: random.Random) -> float:
         return round(min(rng.lognormvariate(3.5, 0.6), 500.0), 1)

@@ -38,7 +38,7 @@ def test_the_three_engines_agree(name: str, capsys: pytest.CaptureFixture[str]) 
     engines = result["engines"]
     assert set(engines) == {"index", "numpy", "scan"}
     assert len({engine["checksum"] for engine in engines.values()}) == 1
-    assert engines["index"]["checksum"] > 0 or name == "geofence"
+    assert engines["index"]["checksum"] > 0 or name.startswith("geofence")
     assert result["ratio"] > 0
 
 
@@ -74,7 +74,7 @@ def test_dump_writes_the_input(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", workloads.NAMES)
 def test_forms_are_what_parsing_the_text_gives(name: str) -> None:
-    for distribution in ("uniform", "zipf") if name == "sgim" else ("uniform",):
+    for distribution in ("uniform", "zipf") if name.startswith("sgim") else ("uniform",):
         made = workloads.source(name, 300, 5, 3, distribution)
         for conditions in made.conditions:
             assert parse(workloads.text(conditions)).normal_form == workloads.form(conditions)

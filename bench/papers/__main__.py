@@ -1,0 +1,97 @@
+"""Measure the papers' algorithms beside the index. The exit status is 1 if any of them finds different matches.
+
+uv run python -m bench.papers sgim
+uv run python -m bench.papers forest --workload opensense
+uv run python -m bench.papers routing --matchers 2 8 --json
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from bench import workloads
+from bench.environment import environment
+from bench.papers import engines, matchers
+from bench.papers.forest import Forest
+from bench.papers.sgim import Sgim
+from cluster.index import warm
+
+SHAPES = ("sgim", "sgim-outside", "sgim-pair")
+BOXES = ("opensense", "zgair", "sgim", "geofence")
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run one comparison, print its results, and return the exit status."""
+    options = _parser().parse_args(arguments)
+    warm()
+    rows = list(_measure(options))
+    if options.json:
+        print(json.dumps({"options": vars(options), "environment": environment(), "results": rows}))
+    else:
+        print(", ".join(f"{key} {value}" for key, value in (vars(options) | environment()).items()))
+        table = [list(rows[0]), *([str(value) for value in row.values()] for row in rows)]
+        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+        for line in table:
+            print("  ".join(map(str.rjust, line, widths)))
+    if not all(row["equal"] for row in rows):
+        print("the matches differ: see the column `equal`", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
+    for name in options.workload:
+        if options.algorithm == "routing":
+            sizes = {
+                key: getattr(options, key) for key in ("subscriptions", "publications", "batch", "repeats", "seed")
+            }
+            for count in options.matchers:
+                for row in matchers.compare(name, matchers=count, **sizes):
+                    yield {"workload": name, "matchers": count, **row}
+        else:
+            source = workloads.source(
+                name, options.subscriptions, options.publications, options.seed, options.distribution
+            )
+            kind = Sgim if options.algorithm == "sgim" else Forest
+            yield {"workload": name, **engines.compare(kind, source, options.repeats)}
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) == 0:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
+    return int(text)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="bench.papers", description="Measure the papers' algorithms beside the index."
+    )
+    algorithms = parser.add_subparsers(dest="algorithm", required=True)
+
+    def add(name: str, about: str, data: tuple[str, ...], subscriptions: int, publications: int) -> Any:
+        one = algorithms.add_parser(name, help=about)
+        one.add_argument("--workload", nargs="+", choices=data, default=data)
+        one.add_argument("--subscriptions", type=_positive, default=subscriptions)
+        one.add_argument("--publications", type=_positive, default=publications)
+        one.add_argument("--repeats", type=_positive, default=5)
+        one.add_argument("--seed", type=int, default=1)
+        one.add_argument("--json", action="store_true")
+        return one
+
+    sgim = add("sgim", "Statistical Group Index Matching", SHAPES, 50_000, 500)
+    sgim.add_argument("--distribution", choices=("uniform", "zipf"), default="uniform")
+    add("forest", "the covering forest", BOXES, 10_000, 200).set_defaults(distribution="uniform")
+    routing = add("routing", "by range and quadrant, against hash and copies", tuple(matchers.DATA), 100_000, 32_768)
+    routing.add_argument("--matchers", nargs="+", type=_positive, default=[8])
+    routing.add_argument(
+        "--batch", type=_positive, default=1024, help="publications that an access point routes at once"
+    )
+    return parser
+
+
+if __name__ == "__main__":
+    sys.exit(main())

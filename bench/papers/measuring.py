@@ -1,0 +1,95 @@
+"""What the comparisons share: batches, CPU time, and matches in a form that can be compared."""
+
+from __future__ import annotations
+
+import gc
+import statistics
+import time
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import NamedTuple, TypeVar
+
+import msgpack
+import numpy as np
+import numpy.typing as npt
+
+from bench.workloads import Publication
+from cluster.index import DecodedBatch, Index
+
+Numbers = npt.NDArray[np.int64]
+Name = TypeVar("Name", bound=Hashable)
+
+
+class Batch(NamedTuple):
+    """Publications as they travel to a matcher."""
+
+    numbers: Numbers
+    """The position of each publication in the workload."""
+    lengths: bytes
+    payload: bytes
+
+
+def batches_of(publications: list[Publication], size: int) -> list[Batch]:
+    """Encode the publications in batches of at most `size`."""
+    batches = []
+    for begin in range(0, len(publications), size):
+        packed = [msgpack.packb(publication) for publication in publications[begin : begin + size]]
+        lengths = np.array([len(one) for one in packed], "<u4")
+        batches.append(Batch(np.arange(begin, begin + len(packed)), lengths.tobytes(), b"".join(packed)))
+    return batches
+
+
+def match_all(index: Index, batches: list[Batch]) -> None:
+    """Decode and match the batches, and drop the hits."""
+    for batch in batches:
+        index.match(DecodedBatch(batch.lengths, batch.payload))
+
+
+def warm_up(index: Index, batches: list[Batch]) -> None:
+    """Let the index learn from the publications and reorganise, as it does in a matcher's idle moments."""
+    for _ in range(2):
+        match_all(index, batches)
+        while index.fold():
+            pass
+
+
+def index_matches(index: Index, batches: list[Batch]) -> list[Numbers]:
+    """Return the index's matches, as `pairs` for each batch."""
+    found = []
+    for batch in batches:
+        hits = index.match(DecodedBatch(batch.lengths, batch.payload))
+        found.append(pairs(batch.numbers[hits.publication], hits.subscription))
+    return found
+
+
+def pairs(publications: npt.ArrayLike, subscriptions: npt.ArrayLike) -> Numbers:
+    """Return one number for each pair of a publication and a subscription."""
+    return np.asarray(np.asarray(publications, np.int64) << 32 | np.asarray(subscriptions, np.int64))
+
+
+def in_order(parts: Iterable[Numbers]) -> Numbers:
+    """Return all pairs in ascending order. Duplicates stay, so that a comparison finds them."""
+    return np.sort(np.concatenate(list(parts)))
+
+
+def cpu_us(jobs: Mapping[Name, Callable[[], object]], repeats: int, publications: int) -> dict[Name, list[float]]:
+    """Run the jobs in turn, `repeats` times. Return the CPU time of each run in microseconds per publication."""
+    times: dict[Name, list[float]] = {name: [] for name in jobs}
+    gc.disable()  # its pauses grow with the benchmark's objects, not with the engine's
+    try:
+        for _ in range(repeats):
+            for name, job in jobs.items():
+                begin = time.thread_time()
+                job()
+                times[name].append((time.thread_time() - begin) / publications * 1e6)
+    finally:
+        gc.enable()
+    return times
+
+
+def summary(name: str, times: list[float]) -> dict[str, float]:
+    """Return the median under `name`, and the range."""
+    return {
+        name: round(statistics.median(times), 3),
+        f"{name}_min": round(min(times), 3),
+        f"{name}_max": round(max(times), 3),
+    }
