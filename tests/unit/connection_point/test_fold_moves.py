@@ -19,17 +19,21 @@ from tests.unit.conversation import conversation
 
 
 @asynccontextmanager
-async def summing(config=TWO):
-    """Yield a cluster, a publisher, and a sum at the connection point that will leave: of a valid 1 and a live 2."""
+async def summing(config=TWO, initial="valid"):
+    """Yield a cluster, a publisher, and a sum at the connection point that will leave: of a valid 1 and a live 2.
+
+    initial: "none" leaves the valid publication out of the sum.
+    """
     async with (
         LocalCluster(config=config) as local,
         local.connect("p") as publisher,
         local.connect("lab", connection_point=1, **QUICK) as client,
     ):
         await publisher.publish({"n": 1}, valid_for=60)
-        summed = await client.subscribe(SUM, initial="valid")
+        summed = await client.subscribe(SUM, initial=initial)
         await publish(publisher, 2)
-        assert await totals(summed, 2) == [1, 3]
+        expected = [1, 3] if initial == "valid" else [2]
+        assert await totals(summed, len(expected)) == expected
         yield local, publisher, summed
 
 
@@ -46,14 +50,15 @@ async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypa
         assert (one.number, one.attributes) == (3, {"total": 7})
 
 
+@pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
 @conversation
-async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid() -> None:
-    async with summing() as (local, publisher, summed):
+async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid_if_asked(initial, expected) -> None:
+    async with summing(initial=initial) as (local, publisher, summed):
         (former,) = [socket for (peer, _), socket in local._sockets.items() if peer == LEAVER]
         former.arrive = lambda data, arrive=former.arrive: None if b"moved" in data else arrive(data)
         await local.admin.scale(connection_points=1)
         await publish(publisher, 4)
-        assert await totals(summed, 3) == ["restarted", 1, 5]
+        assert await totals(summed, len(expected)) == expected
 
 
 @conversation

@@ -102,6 +102,18 @@ def test_what_waits_beyond_the_limit_comes_early() -> None:
         assert given(told) == expected
 
 
+@pytest.mark.parametrize("x", [0, 2])
+def test_a_condition_with_silent_is_charged_for_both_rows_and_once_for_the_reading_they_share(x) -> None:
+    attributes = {"x": x, "note": "n" * 1000}
+    sizes = []
+    for rule in ("when x > 1 silent 1h", "when x > 1 lasting 1h", "silent 1h"):
+        fold = Fold(parse_query(f"{rule} per x"), 0)
+        fold.take(arrival_of(0, 0, attributes), attributes, 0)
+        sizes.append(fold.size)
+    both, condition, silence = sizes
+    assert 1000 < max(condition, silence) < both < condition + silence
+
+
 def test_folds_share_a_budget() -> None:
     point = FoldBudget(keys_most=3, size_most=10**6)
     client = FoldBudget(keys_most=10, size_most=10**6, wider=point)
