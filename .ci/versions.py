@@ -2,6 +2,7 @@
 
     python3 .ci/versions.py            # installs the newest, runs .ci/run; if that passes, writes the versions down
     python3 .ci/versions.py --write    # writes down the versions that are installed in this checkout, untried
+    python3 .ci/versions.py --lowest DIR    # makes an environment with the lowest allowed versions, to test in
 
 `pyproject.toml` names ranges for those who install the package, and in [tool.uv] one version of each library for those
 who work in a checkout: the versions with which the tests have passed. If the tests fail, `pyproject.toml` stays as it
@@ -10,6 +11,7 @@ was.
 
 from __future__ import annotations
 
+import argparse
 import re
 import subprocess
 import sys
@@ -20,11 +22,13 @@ ROOT = Path(__file__).parent.parent
 PROJECT = ROOT / "pyproject.toml"
 BEGIN = "# Written by .ci/versions.py: the versions with which the tests have passed.\n"
 END = "# Until here by .ci/versions.py.\n"
+LINTERS = ("mypy", "ruff", "types-")
+"""Development tools that the tests do not run."""
 
 
-def uv(*arguments: str, text: str | None = None) -> str:
+def uv(*arguments: str, text: str | None = None, cwd: Path = ROOT) -> str:
     """Return what a uv command prints; its complaints go to the terminal."""
-    done = subprocess.run(["uv", *arguments], cwd=ROOT, input=text, stdout=subprocess.PIPE, text=True, check=True)
+    done = subprocess.run(["uv", *arguments], cwd=cwd, input=text, stdout=subprocess.PIPE, text=True, check=True)
     return done.stdout
 
 
@@ -59,9 +63,33 @@ def replaced(project: str, part: str) -> str:
     return re.sub(f"(?<={re.escape(BEGIN)}).*(?={re.escape(END)})", lambda _: part, project, flags=re.DOTALL)
 
 
+def install_lowest(folder: Path) -> None:
+    """Install this checkout and the lowest versions of its direct dependencies, with the Python that runs this."""
+    project = tomllib.loads(PROJECT.read_text())
+    lists = [
+        project["project"]["dependencies"],
+        *project["project"]["optional-dependencies"].values(),
+        project["dependency-groups"]["dev"],
+    ]
+    wanted = sorted({one for some in lists for one in some if not one.startswith(("kittiwake[", *LINTERS))})
+    uv("venv", "--quiet", "--allow-existing", "--python", sys.executable, str(folder))
+    # From outside the checkout, where the pinned versions of [tool.uv] do not apply.
+    install = ("pip", "install", "--quiet", "--python", str(folder))
+    uv(*install, "--upgrade", "--exact", "--resolution", "lowest-direct", *wanted, cwd=folder)
+    uv(*install, "--no-deps", "--editable", str(ROOT), cwd=folder)
+    print(f"PATH={folder / 'bin'}:$PATH pytest")
+
+
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--write", action="store_true")
+    parser.add_argument("--lowest", metavar="DIR", type=Path, help="prints the command that runs the tests there")
+    options = parser.parse_args()
+    if options.lowest is not None:
+        install_lowest(options.lowest.absolute())
+        return
     before = PROJECT.read_text()
-    if "--write" not in sys.argv[1:]:
+    if not options.write:
         PROJECT.write_text(replaced(before, ""))
         try:
             uv("lock", "--upgrade")
