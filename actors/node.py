@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 STAT: Final = Path("/proc/stat")
+SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 
 BUSY: Final = (0, 1, 2, 5, 6, 7)
 """Fields of a core's line that count, of proc_stat(5): user, nice, system, irq, softirq, steal (what a hypervisor has
@@ -67,3 +68,11 @@ def resident_bytes() -> int:
 def _mine() -> set[int] | None:
     """Return the cores that this process may run on, None where that cannot be asked."""
     return os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else None
+
+
+def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:
+    """Return for how long this thread has been ready to run while no core was free; 0 where that is not known."""
+    try:
+        return int(path.read_bytes().split()[1])
+    except (OSError, ValueError, IndexError):
+        return 0

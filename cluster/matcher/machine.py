@@ -21,7 +21,7 @@ that is not always true, hits are filtered by the owner of their group, and othe
 Subscriptions that are to be swept out are leftovers (`leftovers.py`). They are removed a little at a time, which may go
 on during later view changes. Meanwhile they give no hits and are not copied, and a newer change or copy of the same
 subscription takes their place. If their key group comes back to this matcher they must be gone first: they are removed
-at once, and until then this matcher is not Ready. All others are removed with the ticks.
+at once, and until then this matcher is not Ready. All others are removed with the ticks between view changes.
 
 Recover: batches and changes of earlier epochs are ignored. Subscriptions of key groups that it does not hold become
 leftovers, and so do those of connection points that have died, unless the next incarnations open them again.
@@ -136,7 +136,7 @@ class Matcher:
                 if rested:
                     self._step()
             case Tick():
-                if not self._leftovers.in_the_way:
+                if self._transfer is None and not self._leftovers.in_the_way:
                     self._sweep(TICK_ENTRIES)
             case _:
                 pass
@@ -210,10 +210,8 @@ class Matcher:
         comes back now, other changes may have followed that one, of which this matcher was not told.
         """
         assert self._view is not None, "a subscription before a view"
-        return self._slot in self._view.group_holders[group] or (
-            self._transfer is not None
-            and epoch >= self._view.epoch
-            and self._slot in self._transfer.after.group_holders[group]
+        return self._view.holds(self._slot, group) or (
+            self._transfer is not None and epoch >= self._view.epoch and self._transfer.after.holds(self._slot, group)
         )
 
     def _apply(self, change: SubscriptionChange, group: int) -> None:
@@ -280,8 +278,8 @@ class Matcher:
         next."""
         assert self._view is not None, "leftovers before a view"
         if self._leftovers:
-            views = [self._view] if self._transfer is None else [self._view, self._transfer.after]
-            self._leftovers.look_out({group for view in views for group in view.groups_of(self._slot)})
+            coming = () if self._transfer is None else self._transfer.sources
+            self._leftovers.look_out([*self._view.groups_of(self._slot), *coming])
 
     def _switched(self, access_point: int, ends: list[tuple[int, int]]) -> None:
         assert self._view is not None, "a second view before a first"
@@ -336,8 +334,8 @@ class Matcher:
         self._removed.clear()
         self._unswitched = set()
         dead = {slot for layer, slot in message.replaced if layer == CONNECTION_POINT}
-        for group, holders in enumerate(view.group_holders):
-            if self._slot not in holders:
+        for group, is_held in enumerate(view.held_by(self._slot).tolist()):
+            if not is_held:
                 self._leftovers.add(group, self.table.group(group))
             elif dead:
                 held = self.table.group(group)

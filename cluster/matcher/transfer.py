@@ -45,8 +45,8 @@ from cluster.view import View, key_groups
 from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
-STEP_US = 2000
-"""What one step may cost, in about microseconds of one core, so that a publication waits no longer than 3 ms."""
+STEP_US = 1000
+"""What one step may cost, in about microseconds of one core, so that a publication waits no longer than 2 ms."""
 EARNED_US, EARNED_US_MOST = 4, 20_000
 """What each publication adds to the next step, and all of them together. An overloaded matcher takes a step only after
 a long turn of batches. With steps of a fixed size it would be slowest to hand over when it most needs the help."""
@@ -152,7 +152,7 @@ class GroupTransfer:
         self._arrivals: dict[int, IncomingGroups] = {}
         self.targets: dict[int, list[int]] = {}  # group that is sent from here -> its new holders
         self.sources: dict[int, int] = {}  # group that comes -> the matcher that sends it
-        self.lost = [group for group in view.groups_of(slot) if slot not in after.group_holders[group]]
+        self.lost: list[int] = np.flatnonzero(view.held_by(slot) & ~after.held_by(slot)).tolist()
         self.entries = self.bytes = 0  # taken
         self.sent_on = 0  # changes that belong to the snapshot and came after it had begun
         for group, source, target in group_moves(view.owners, after.owners):

@@ -22,10 +22,8 @@ from cluster.wire.columns import Column
 SAMPLE = 64
 """Hits of one batch that are looked at, at about 0.1 microseconds each."""
 HALF_SAMPLES = 1 << 13
-"""Few enough that all counts can be sorted each second, in about a millisecond."""
+"""Few enough that all counts can be looked through each second, in about a millisecond."""
 SEEN_LEAST = 4
-KEPT = 4096
-"""Subscriptions that are remembered when they are thinned out."""
 REPORTED = 50
 MILLION = 1_000_000
 
@@ -53,18 +51,15 @@ class Busiest:
             self._fade()
 
     def _fade(self) -> None:
-        halves = {subscription: count // 2 for subscription, count in self._counts.most_common(KEPT) if count > 1}
-        self._counts = Counter(halves)
+        # No sorting, which would stall the matcher for 8 ms. At most HALF_SAMPLES were counted more than once.
+        self._counts = Counter({subscription: count // 2 for subscription, count in self._counts.items() if count > 1})
         self._total //= 2
 
     def top(self) -> list[tuple[int, int]]:
         """Return the busiest subscriptions, and how many of a million hits are theirs; the busiest first."""
         total = max(self._total, 1)
-        return [
-            (subscription, count * MILLION // total)
-            for subscription, count in self._counts.most_common(REPORTED)
-            if count >= SEEN_LEAST
-        ]
+        often = Counter({subscription: count for subscription, count in self._counts.items() if count >= SEEN_LEAST})
+        return [(subscription, count * MILLION // total) for subscription, count in often.most_common(REPORTED)]
 
 
 class BusySubscription(NamedTuple):

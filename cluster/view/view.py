@@ -14,11 +14,10 @@ the same groups from another copy. So growing, shrinking and failover are all ch
 
 from __future__ import annotations
 
-from collections import Counter
+from array import array
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
-from itertools import chain
 
 import numpy as np
 
@@ -179,27 +178,34 @@ class View:
         return bool(copies) and set(copies).isdisjoint(self.serving)
 
     def holders(self, subscription: int) -> tuple[int, ...]:
-        """Return the slots of the matchers that hold the subscription."""
-        return self.group_holders[key_group(subscription)]
+        """Return the slots of the matchers that hold the subscription, ascending."""
+        group = key_group(subscription)
+        return tuple(sorted({table[group] for table in self._tables}))
 
-    @cached_property
-    def group_holders(self) -> list[tuple[int, ...]]:
-        """For each key group, the slots of the matchers that hold it, ascending."""
-        owners = list(zip(*tables_of(self.owners).tolist(), strict=True))
-        distinct = {slots: tuple(sorted(set(slots))) for slots in set(owners)}
-        return list(map(distinct.__getitem__, owners))
+    def holds(self, matcher: int, group: int) -> bool:
+        """Return whether the matcher in this slot holds the key group."""
+        return matcher in [table[group] for table in self._tables]
+
+    def held_by(self, matcher: int) -> Column:
+        """Return for each key group whether the matcher in this slot holds it."""
+        held: Column = (tables_of(self.owners) == matcher).any(axis=0)
+        return held
 
     def groups_of(self, matcher: int) -> list[int]:
         """Return the key groups that the matcher in this slot holds, ascending."""
-        return np.flatnonzero((tables_of(self.owners) == matcher).any(axis=0)).tolist()
+        return np.flatnonzero(self.held_by(matcher)).tolist()
 
     def holds_more(self, matcher: int, copy: int) -> bool:
         """Return whether the matcher holds key groups that it does not own in this copy."""
         return len(self.copies) > 1 and self._held_counts[matcher] > self.copies[copy].group_counts[matcher]
 
     @cached_property
-    def _held_counts(self) -> Counter[int]:
-        return Counter(chain.from_iterable(self.group_holders))
+    def _tables(self) -> list[array[int]]:
+        return [array("H", copy.owners) for copy in self.copies]
+
+    @cached_property
+    def _held_counts(self) -> dict[int, int]:
+        return {slot: int(self.held_by(slot).sum()) for slot in self.matchers}
 
 
 def view_of(message: Install | Prepare | Recover) -> View:

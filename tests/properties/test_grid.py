@@ -11,7 +11,7 @@ from cluster.messages import MATCHER
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, fail_over, group_moves, moved_groups
 from cluster.wire.columns import u16
-from tests.unit.views import fewest_moves, grid_view, member
+from tests.unit.views import fewest_moves, grid_view, group_holders, member
 
 
 def views_towards(view, target, groups):
@@ -29,12 +29,12 @@ def check_moves(before, after):
     moves = group_moves(before.owners, after.owners)
     new = [
         (group, slot)
-        for group, (former, holders) in enumerate(zip(before.group_holders, after.group_holders, strict=True))
+        for group, (former, holders) in enumerate(zip(group_holders(before), group_holders(after), strict=True))
         for slot in holders
         if slot not in former
     ]
     assert sorted((group, target) for group, _, target in moves) == new
-    assert all(source in before.group_holders[group] for group, source, _ in moves)
+    assert all(before.holds(source, group) for group, source, _ in moves)
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -57,7 +57,7 @@ def test_any_history_reaches_an_even_grid_of_like_copies(seed):
             assert moved == minimum, "no key group moves twice"
             assert [view.copies[index].matchers for index in view.serving] == target.grid
             assert all(fewest_moves(copy.owners, copy.matchers) == 0 for copy in view.copies)
-            assert len(set(view.group_holders)) == partitions
+            assert len(set(group_holders(view))) == partitions
         serving = [slot for index in view.serving for slot in view.copies[index].matchers]
         assert len(serving) == len(set(serving))
         dead = rng.sample(view.matchers, min(rng.randint(0, 2), len(view.matchers)))

@@ -82,7 +82,7 @@ def test_a_view_comes_back_from_its_message(seed: int) -> None:
         subscription = rng.getrandbits(63)
         group = key_group(subscription)
         assert view.holders(subscription) == (columns.u16(view.owners)[group],)
-        assert view.group_holders[group] == view.holders(subscription)
+        assert view.holds(*view.holders(subscription), group)
 
 
 def test_a_column_of_subscriptions_has_the_groups_of_each() -> None:

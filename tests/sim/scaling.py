@@ -37,7 +37,7 @@ from cluster.messages import (
 from cluster.view import View, key_group
 from cluster.wire.columns import u16
 from tests.sim.client import require
-from tests.unit.views import fewest_moves
+from tests.unit.views import fewest_moves, group_holders
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -331,7 +331,7 @@ class Scaling:
         require(sum(len(copy.matchers) for copy in view.copies) == len(view.matchers), "a matcher owns nothing")
         for copy in view.copies:
             require(fewest_moves(copy.owners, copy.matchers) == 0, "the groups are not spread evenly")
-        require(set(view.group_holders) == set(map(tuple, map(sorted, view.partitions))), "the copies are not alike")
+        require(set(group_holders(view)) == set(map(tuple, map(sorted, view.partitions))), "the copies are not alike")
 
     def check_copies(self, wanted: int) -> None:
         """Each copy holds so many subscriptions, and all copies hold the same."""

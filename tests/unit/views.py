@@ -13,7 +13,7 @@ from cluster.messages import (
     Member,
     Prepare,
 )
-from cluster.view import View, even_owners
+from cluster.view import View, even_owners, tables_of
 from cluster.wire.columns import u16
 
 
@@ -63,3 +63,8 @@ def grid_view(grid: Sequence[Sequence[int]], epoch: int = 1, **layers: Iterable[
     """Return a view with these copies of the matchers, each with the key groups spread evenly."""
     slots = sorted({slot for copy in grid for slot in copy})
     return view(epoch, matchers=slots, owners=b"".join(map(even_owners, grid)), **layers)
+
+
+def group_holders(made: View) -> list[tuple[int, ...]]:
+    """Return for each key group the slots that hold it, ascending."""
+    return [tuple(sorted(set(slots))) for slots in tables_of(made.owners).T.tolist()]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from actors import node, processes
-from actors.node import available_cores, busy_cores
+from actors.node import available_cores, busy_cores, waited_for_core_ns
 from actors.processes import cores_of_nodes
 from tests.unit.control import Control, layers
 
@@ -94,3 +94,10 @@ def test_the_coordinator_knows_the_host_of_each_slice() -> None:
     observed = Control(layers(2)).serve().machine.observed()
     assert len(observed.slices) == 5
     assert {one.host for one in observed.slices.values()} == {"host"}
+
+
+def test_the_time_spent_waiting_for_a_core_is_read_or_zero(tmp_path):
+    path = tmp_path / "schedstat"
+    assert waited_for_core_ns(path) == 0
+    path.write_text("5000 102672 3\n")
+    assert waited_for_core_ns(path) == 102672

@@ -24,7 +24,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS
-from cluster.metrics.busiest import KEPT
+from cluster.metrics.busiest import REPORTED
 from tests.unit.coordinator.test_coordinator import serving
 
 CLIENT = client_key(0, 1)
@@ -67,7 +67,7 @@ def test_the_first_and_the_last_are_allowed_and_none_beyond(
 
 
 def test_as_many_are_named_as_are_asked_for() -> None:
-    assert KEPT >= BUSIEST_MOST, "else fewer may be known than can be asked for"
+    assert REPORTED >= BUSIEST_MOST, "else fewer may be known than can be asked for"
     for top in (1, 2, BUSIEST_MOST):
         answer = asked("busiest", {"top": top})
         assert answer is not None

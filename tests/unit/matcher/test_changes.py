@@ -377,6 +377,9 @@ def test_it_is_not_ready_before_what_is_in_the_way_is_swept_out(monkeypatch: pyt
     assert bench.drain() == [Send(COORDINATOR_PEER, Ready(3, 0, 0))]
     assert {one for one, _ in bench.machine.table.rows()} == {*STAYS, *MOVES} - {MOVES[3]}
     assert bench.hits(3) == bench.hits(2) == set(STAYS)
+    bench.tick()
+    assert len(bench.machine.table) == len(STAYS) + len(MOVES) - 1, "the rest waits for the end of the view change"
+    bench.tell(COORDINATOR_PEER, Abort(3))
     for _ in MOVES:
         bench.tick()
     assert {one for one, _ in bench.machine.table.rows()} == set(STAYS)

@@ -31,7 +31,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.metrics.aggregates import of_cluster, of_slices
-from cluster.metrics.busiest import HALF_SAMPLES, KEPT, SAMPLE, Busiest, document, ranked
+from cluster.metrics.busiest import HALF_SAMPLES, SAMPLE, Busiest, document, ranked
 from cluster.metrics.histogram import quantile
 from cluster.metrics.measures import DELAY, MATCH
 from cluster.wire.columns import U64
@@ -62,7 +62,7 @@ def test_the_sample_is_bounded_in_work_and_in_memory() -> None:
     rng = np.random.default_rng(3)
     for _ in range(2 * HALF_SAMPLES // 63 + 10):
         busiest.sample(rng.integers(0, 1 << 60, 1000).astype(U64))
-    assert len(busiest._counts) <= KEPT + 10 * SAMPLE, "those seen once are forgotten"
+    assert len(busiest._counts) <= 10 * SAMPLE + 2 * HALF_SAMPLES // 63, "those seen once are forgotten"
     assert busiest.top() == [], "nothing stands out"
     busiest.sample(np.array([], U64))
 
