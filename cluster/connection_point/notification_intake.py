@@ -28,7 +28,9 @@ from cluster.connection_point.shared_groups import GroupDeliveries
 from cluster.connection_point.valid.initial import admitted
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 from cluster.messages.ids import SESSION_MASK
-from cluster.wire import columns
+
+LONG_RUN = 32
+"""From this average length on, duplicates are found run by run and not publication by publication."""
 
 _without_token = itemgetter(0, 1, 2)
 _token = itemgetter(3)
@@ -54,12 +56,14 @@ class NotificationIntake:
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
         """Put each session's notifications into its queue; hold back the tokens of runs for which there is no room."""
-        run_of = columns.unpack(columns.UINT32, message.run)
-        sequence_of = columns.unpack(columns.UINT64, message.sequence)
+        run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)
         sessions = self._shared.sessions
-        doubles = self._shared.watermarks.take(map(names.__getitem__, run_of), sequence_of)
+        if len(run_of) >= LONG_RUN * len(names):
+            doubles = self._shared.watermarks.take_runs(names, run_of, sequence_of)
+        else:
+            doubles = self._shared.watermarks.take(map(names.__getitem__, run_of), sequence_of)
         if doubles:
             self._shared.counters["duplicates"] += len(doubles)
         held: set[int] = set()
@@ -155,7 +159,7 @@ class NotificationIntake:
         chunk: Chunk,
         chosen: Sequence[int],
         runs: list[tuple[str, int, int, int]],
-        run_of: list[int],
+        run_of: Sequence[int],
         held: set[int],
     ) -> Chunk:
         """Return the session's notifications without doubles. Their first copies may still wait for a place in the

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import ItemsView, Iterable
+from collections.abc import ItemsView, Iterable, Sequence
 from typing import Any
 
 Key = tuple[str, int]
@@ -165,3 +165,21 @@ class Watermarks:
         while len(marks) > self._limit:
             marks.popitem(last=False)
         return doubles
+
+    def take_runs(self, runs: Iterable[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:
+        """Do what `take` does at about a microsecond a run, however long it is.
+
+        Args:
+            runs: Each begins with the publisher and its instance.
+            run_of: For each publication the index of its run, ascending.
+            sequences: For each publication its sequence, ascending within a run.
+        """
+        duplicates: set[int] = set()
+        begin = 0
+        for at, run in enumerate(runs):
+            end = bisect_right(run_of, at, begin)
+            if end > begin:
+                duplicates.update(range(begin, bisect_right(sequences, self.upto(run[:2]), begin, end)))
+                self.take((run,), (sequences[end - 1],))
+            begin = end
+        return duplicates

@@ -55,7 +55,7 @@ def test_any_cut_of_what_comes_says_the_same(seed: int) -> None:
     """take in columns against a dictionary, one at a time, with resends that begin anywhere."""
     rng = random.Random(seed)
     model: dict[tuple[str, int], int] = {}
-    marks = Watermarks(1000)
+    marks, by_runs = Watermarks(1000), Watermarks(1000)
     for _ in range(60):
         runs = [(rng.choice("pqr"), rng.randint(1, 2), number) for number in range(rng.randint(1, 4))]
         of_run: list[tuple[str, int, int]] = []
@@ -72,4 +72,6 @@ def test_any_cut_of_what_comes_says_the_same(seed: int) -> None:
             else:
                 model[run[:2]] = sequence
         assert marks.take(of_run, sequences) == expected
+        assert by_runs.take_runs(runs, [run[2] for run in of_run], sequences) == expected
+        assert list(by_runs.items()) == list(marks.items())
     assert all(marks.upto(key) == last for key, last in model.items())
