@@ -188,7 +188,9 @@ class AccessPoint:
             self._send_batch()
             self._gathered_view = view
             assert view is not None, "a publication before a view"
-            self._copy_loads = dict.fromkeys(view.serving, 0)
+            # Of equal loads the first wins. Access points begin with different copies, or they would move in step.
+            first = self._slot % len(view.serving)
+            self._copy_loads = dict.fromkeys([*view.serving[first:], *view.serving[:first]], 0)
         # A connection point sends all that it has in one message, which must not all go to one copy.
         for part in _split(message, self._batch_publications) if len(self._copy_loads) > 1 else (message,):
             self._gathered.append(part)
