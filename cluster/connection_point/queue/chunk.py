@@ -114,13 +114,18 @@ def joined(chunks: list[Chunk]) -> Chunk:
     if len(chunks) == 1:
         return chunks[0]
     places: dict[tuple[str, int, int], int] = {}
-    run: list[int] = []
+    run: list[bytes] = []
     for chunk in chunks:
         own = [places.setdefault(name, len(places)) for name in chunk.runs]
-        run += [own[place] for place in columns.unpack(UINT32, chunk.run)]
+        if len(own) == 1:
+            run.append(own[0].to_bytes(4, "little") * (len(chunk.run) >> 2))
+        elif len(chunk) < 64:
+            run.append(columns.pack(UINT32, [own[place] for place in columns.unpack(UINT32, chunk.run)]))
+        else:
+            run.append(np.array(own, U32).take(columns.u32(chunk.run)).tobytes())
     return Chunk(
         list(places),
-        columns.pack(UINT32, run),
+        b"".join(run),
         b"".join([chunk.sequence for chunk in chunks]),
         b"".join([chunk.lengths for chunk in chunks]),
         b"".join([chunk.matches for chunk in chunks]),

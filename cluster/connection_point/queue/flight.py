@@ -29,6 +29,11 @@ class Flight:
             return 0
         return max(self._window - (self.sent - self.consumed), 0)
 
+    @property
+    def free_bytes(self) -> int:
+        """How many more bytes fit within the limit; negative if it is exceeded."""
+        return self._limit_bytes - self._bytes
+
     def add(self, count: int, size: int) -> None:
         """Count notifications as sent. size: their bytes."""
         self.sent += count

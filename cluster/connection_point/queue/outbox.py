@@ -67,6 +67,9 @@ _NEWEST: Final = -1
 _BLOCK: Final = 0
 _DISCONNECT: Final = 1
 
+RUN_NAME_BYTES = 160
+"""The most that naming a run takes in a frame."""
+
 Position = NewType("Position", int)
 """How often something was pushed: a place in the queue."""
 
@@ -390,15 +393,13 @@ class Outbox:
 
     def take(self) -> list[Chunk]:
         """Return what may be written now, as chunks that fit one frame each; they count as sent."""
-        if len(self._fresh) == 1 and not self._queue and self._sieve is None:
-            # A client that keeps up: all of it at once, as below.
-            chunk = self._fresh[0].chunk
-            count, size = len(chunk), chunk.size
-            if count <= self.flight.room and size <= self._frame_bytes:
-                self._fresh.clear()
-                self._fresh_messages = self._fresh_bytes = 0
-                self.flight.add(count, size)
-                return [chunk]
+        if self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
+            # A client that keeps up: all of it at once. One frame costs both ends less than one for each push.
+            chunk = joined([entry.chunk for entry in self._fresh])
+            self.flight.add(self._fresh_messages, self._fresh_bytes)
+            self._fresh.clear()
+            self._fresh_messages = self._fresh_bytes = 0
+            return [chunk]
         groups: list[list[Chunk]] = []
         group_size: int | None = None  # of the last group; None if nothing may join it
         while self._queue or self._fresh:
@@ -428,6 +429,20 @@ class Outbox:
                 group_size = None if alone else chunk.size
         self._advance()
         return [joined(group) for group in groups]
+
+    def _fits_one_frame(self) -> bool:
+        """Return whether everything that is not settled may be sent now, and in one frame."""
+        size = self._fresh_bytes
+        if self._fresh_messages > self.flight.room or size > self._frame_bytes:
+            return False
+        if len(self._fresh) == 1:
+            return True
+        runs = 0
+        for entry in self._fresh:
+            if entry.chunk.facts:
+                return False
+            runs += len(entry.chunk.runs)
+        return size <= self.flight.free_bytes and RUN_NAME_BYTES * runs <= self._frame_bytes
 
     def sift(self, sieve: Callable[[Chunk], Chunk] | None) -> None:
         """Pass what waits now through this function before it is sent; what it leaves out is not sent, nor counted."""

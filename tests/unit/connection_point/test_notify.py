@@ -6,7 +6,9 @@ import struct
 from typing import Any
 
 import msgpack
+from msgspec.structs import replace
 
+from cluster.config import Config
 from cluster.connection_point.notification_writer import DROPS_TOLD_MS
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, ClientFree, ClientFull, Delivered, Drain, Peer, Received
 from cluster.wire import frames
@@ -57,6 +59,33 @@ def test_a_notification_says_whose_when_and_for_which_subscriptions() -> None:
         b"abcabc",
     )
     assert edge.to_peers() == [(Peer(EXIT_POINT, 0), Delivered([70, 71]))]
+
+
+def test_the_notifications_of_one_round_share_a_frame() -> None:
+    edge = Edge(Config())
+    connection, session = listening(edge, receive_window=1000)
+    sent = [("a", [1]), ("b", range(1, 101)), ("c", [1, 2]), ("a", [2])]
+    for publisher, sequences in sent:
+        edge.feed(Received(Peer(EXIT_POINT, 0), deliver(*rows(session, *sequences), publisher=publisher)))
+    edge.drain()
+    (notify,) = edge.heard(connection)
+    assert [
+        (notify.runs[run][0], sequence)
+        for run, sequence in zip(
+            struct.unpack("<104I", notify.run), struct.unpack("<104Q", notify.sequence), strict=True
+        )
+    ] == [(publisher, sequence) for publisher, sequences in sent for sequence in sequences]
+
+
+def test_long_runs_are_delivered_once() -> None:
+    edge = Edge(Config())
+    connection, session = listening(edge, receive_window=1000)
+    for first, last in ((1, 100), (51, 150), (1, 100)):
+        message = deliver(*rows(session, *range(first, last + 1)))
+        edge.feed(Received(Peer(EXIT_POINT, 0), replace(message, runs=message.runs[:1], run=bytes(400))))
+    edge.drain()
+    assert sequences_of(edge, connection) == list(range(1, 151))
+    assert edge.machine.gauges()["duplicates"] == 150
 
 
 def test_each_client_gets_its_own_part() -> None:

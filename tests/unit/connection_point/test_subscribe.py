@@ -222,11 +222,9 @@ def test_after_done_nothing_of_it_is_delivered() -> None:
     edge.confirm_changes()
     edge.deliver((3, 3, [(session, [0])]), (4, 4, [(session, [0, 1])]))
     edge.drain()
-    done, *notifies = edge.heard(connection)
+    done, notify = edge.heard(connection)
     assert done == frames.Done(2)
-    assert [(frame.matches, frame.numbers) for frame in notifies] == [  # type: ignore[union-attr]
-        (b"\1\0\0\0", b"\1\0\0\0")
-    ] * 2
+    assert (notify.matches, notify.numbers) == (b"\1\0\0\0" * 2, b"\1\0\0\0" * 2)
     assert edge.machine.gauges()["queued"] == 0
     assert edge.machine.gauges()["dropped"] == 0
 
