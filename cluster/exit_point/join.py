@@ -5,13 +5,16 @@ rows by client and publication. A client's key begins with the slot of its conne
 stretch of every column. Rows of one client and publication become one notification, with the subscription numbers in
 the order of the matchers.
 
+A message normally holds only the publications that its clients get. If every connection point needs most of them,
+all messages share one table of publications: sending a few too many costs less than selecting them for each.
+
 A *place* is the position of a publication in the batch, counted through the runs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -20,6 +23,8 @@ from cluster.exit_point.shared_groups import chosen_hits, members_of
 from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Result, Run
 from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
+SHARED_FROM = 0.5
+"""If every connection point has so many notifications for each delivered publication, all get the same publications."""
 _I64 = np.dtype("<i8")
 
 
@@ -46,9 +51,18 @@ class _Rows(NamedTuple):
     numbers: Column
 
     def take(self, order: Column) -> _Rows:
-        matches = self.matches[order]
-        hits = order if len(self.numbers) == len(self.matches) else ranges(starts(self.matches)[order], matches)
-        return _Rows(self.place[order], self.client[order], matches, self.numbers[hits])
+        matches = self.matches.take(order)
+        hits = order
+        if len(self.numbers) > len(self.matches) and len(order):
+            # As `ranges`, in half the time: no row is empty, so each begins with a jump and goes on in steps of 1.
+            last = self.matches.cumsum(dtype=_I64).take(order) - 1
+            ends = matches.cumsum(dtype=_I64)
+            jumps = last - matches + 1
+            jumps[1:] -= last[:-1]
+            hits = np.ones(ends[-1], _I64)
+            hits[ends - matches] = jumps
+            hits.cumsum(out=hits)
+        return _Rows(self.place.take(order), self.client.take(order), matches, self.numbers.take(hits))
 
 
 def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined:
@@ -157,35 +171,50 @@ def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column
 
 
 def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
-    """Cut the sorted notifications by connection point. Each message numbers its own publications and runs."""
+    """Cut the sorted notifications by connection point."""
     client_rows = _bounds(rows.client[1:] != rows.client[:-1])
     clients = rows.client[client_rows[:-1]]
     slots = clients >> SESSION_BITS
     client_bounds = _bounds(slots[1:] != slots[:-1])
     row_bounds = client_rows[client_bounds]
-    places, place_bounds, publication = _distinct(rows.place, row_bounds, len(batch.run))
-    runs, run_bounds, run = _distinct(batch.run[places], place_bounds, run_count)
-    hit_bounds = starts(np.add.reduceat(rows.matches, row_bounds[:-1]))
-    by_place, by_client, by_row = place_bounds.tolist(), client_bounds.tolist(), row_bounds.tolist()
+    by_client, by_row = client_bounds.tolist(), row_bounds.tolist()
+    delivered = np.zeros(len(batch.run), np.bool_)
+    delivered[rows.place] = True
+    places = delivered.nonzero()[0]
+    matched = {at: count for at, count in enumerate(np.bincount(batch.run[places]).tolist()) if count}
+    sizes = [end - begin for begin, end in pairwise(by_row)]
+    if min(sizes) >= SHARED_FROM * len(places):
+        publication = (delivered.cumsum(dtype=U32) - 1).take(rows.place)
+        tables = _tables(batch, places, np.array([0, len(places)]), run_count) * len(sizes)
+    else:
+        places, place_bounds, publication = _distinct(rows.place, row_bounds, len(batch.run))
+        tables = _tables(batch, places, place_bounds, run_count)
+    notifications = zip(
+        _stretches(clients.astype(U32), by_client),
+        _stretches((client_rows[1:] - client_rows[:-1]).astype(U32), by_client),
+        _stretches(publication, by_row),
+        _stretches(rows.matches, by_row),
+        _stretches(rows.numbers, [0, *accumulate(np.add.reduceat(rows.matches, row_bounds[:-1]).tolist())]),
+        strict=True,
+    )
+    parts = zip(slots[client_bounds[:-1]].tolist(), tables, notifications, strict=True)
+    return matched, [Part(slot, runs, (*table, *own)) for slot, (runs, table), own in parts]
+
+
+def _tables(
+    batch: _Publications, places: Column, bounds: Column, run_count: int
+) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
+    """Return for each stretch of `places` its runs, and the columns of Deliver from `run` to `payload`."""
+    runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
+    used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(
         _stretches(run, by_place),
         _stretches(batch.sequence[places], by_place),
         _stretches(batch.lengths(places), by_place),
         batch.payloads(places, by_place),
-        _stretches(clients.astype(U32), by_client),
-        _stretches((client_rows[1:] - client_rows[:-1]).astype(U32), by_client),
-        _stretches(publication, by_row),
-        _stretches(rows.matches, by_row),
-        _stretches(rows.numbers, hit_bounds.tolist()),
         strict=True,
     )
-    used = runs.tolist()
-    own_runs = [used[begin:end] for begin, end in pairwise(run_bounds.tolist())]
-    delivered = np.zeros(len(batch.run), np.bool_)
-    delivered[places] = True
-    counts = np.bincount(batch.run[delivered]).tolist()
-    matched = {at: count for at, count in enumerate(counts) if count}
-    return matched, list(map(Part, slots[client_bounds[:-1]].tolist(), own_runs, columns))
+    return list(zip([used[begin:end] for begin, end in pairwise(run_bounds.tolist())], columns, strict=True))
 
 
 def _stretches(column: Column, bounds: list[int]) -> list[bytes]:

@@ -108,7 +108,7 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
 
     runs:        (publisher, instance, time_us, token); the token comes back in Delivered.
     run, sequence, lengths, payload: per publication in this message: index into runs (uint32), the publisher's
-                 number (uint64), bytes (uint32).
+                 number (uint64), bytes (uint32). Some may be for clients of other connection points only.
     sessions:    uint32 per client that gets something; notifications: uint32 per client, how many.
     publication: uint32 per notification, an index into the publications.
     matches:     uint32 per notification, how many of `numbers` are its own.

@@ -113,6 +113,10 @@ def cut(payload: bytes, lengths: list[int]) -> list[bytes]:
 
 def pick(payload: bytes, lengths: bytes, chosen: Column) -> list[bytes]:
     """Return the chosen slices of the payload, in any order and with repeats. `lengths` is a uint32 column."""
+    if 3 * len(chosen) < len(lengths) // 4:
+        offsets = starts(u32(lengths))
+        bounds = zip(offsets.take(chosen).tolist(), offsets.take(chosen + 1).tolist(), strict=True)
+        return [payload[begin:end] for begin, end in bounds]
     slices = np.fromiter(map(BytesIO(payload).read, array(UINT32, lengths)), object, len(lengths) // 4)
     picked: list[bytes] = slices.take(chosen).tolist()
     return picked

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cluster.exit_point import small_join
+from cluster.exit_point import join, small_join
 from cluster.exit_point.deliveries import deliveries
 from cluster.exit_point.handover import Pending, Publisher
 from cluster.exit_point.settlement import Settlement
@@ -21,6 +21,11 @@ from cluster.wire.results import PUBLISHER_PREFIX
 from tests.unit.exit_point.plain_join import plain_deliveries
 
 GRANT = ("another scope", encode_normal(((OneOf("level", (1,)),),)))
+
+
+@pytest.fixture(autouse=True)
+def each_message_has_its_own_publications(monkeypatch):
+    monkeypatch.setattr(join, "SHARED_FROM", 10**6)
 
 
 def random_member(rng, names):
@@ -98,6 +103,28 @@ def test_large_batches_whose_sort_key_exceeds_a_word():
     for _ in range(12):
         batch = random_batch(rng, shared=False, most=600)
         assert outcome(deliveries, *batch, shared=False) == outcome(plain_deliveries, *batch, shared=False)
+
+
+def notifications(message):
+    """Return what the clients get of a message, and the tokens under which they do."""
+    run, sequence = unpack(UINT32, message.run), unpack(UINT64, message.sequence)
+    payloads = cut(message.payload, unpack(UINT32, message.lengths))
+    rows = [(message.runs[run[at]], sequence[at], payloads[at]) for at in unpack(UINT32, message.publication)]
+    return rows, message.sessions, message.notifications, message.matches, message.numbers
+
+
+def test_messages_that_share_their_publications_give_each_client_the_same(monkeypatch):
+    monkeypatch.setattr(small_join, "NOTIFICATIONS_MOST", 0)
+    monkeypatch.setattr(join, "SHARED_FROM", 0)
+    rng = random.Random(3)
+    for _ in range(250):
+        batch = random_batch(rng, shared=False)
+        matched, messages, _, tokens = outcome(deliveries, *batch, shared=False)
+        plain_matched, plain, _, plain_tokens = outcome(plain_deliveries, *batch, shared=False)
+        assert matched == plain_matched
+        assert [(slot, notifications(one)) for slot, one in messages] == [(at, notifications(one)) for at, one in plain]
+        assert all([run[3] for run in one.runs] == list(plain_tokens) for _, one in messages)
+        assert all(pending.handed == len(messages) for _, _, pending in tokens.values())
 
 
 @pytest.mark.parametrize(("waits", "expected"), [([True], False), ([True, True], True), ([True, False], False)])
