@@ -5,7 +5,8 @@ acknowledged ones. That is the least of
 
     flow.publish_window   the same for everybody
     its start             flow.publish_first_window, and GROWTH more with each accepted publication. A whole window
-                          of malformed ones would hold others up for 50 ms; MQTT clients and conditions can send none
+                          of malformed ones would hold others up for 50 ms; MQTT clients and conditions can send none.
+                          An SDK from before rules starts with OLD_SDK_WINDOW at least
     its standing          rises by 1 with each publication that is accepted, and falls by 100 with each that is refused.
                           While the cluster refuses very many (REFUSED_PER_S), new clients, and those whose publications
                           were refused, get STANDING_LEAST at most
@@ -30,6 +31,9 @@ from cluster.users.document import UNLIMITED
 
 GROWTH: Final = 8
 """A client that publishes at full speed has the whole window after two acknowledgements."""
+OLD_SDK_WINDOW: Final = 4096
+"""The first window of an SDK from before rules. It takes lists in batches of a quarter of its window, 1,024 at most, so
+with a smaller one the lists that it publishes concurrently would interleave."""
 STANDINGS: Final = 2
 """The best standing, in windows: so a few refused publications change nothing."""
 STANDING_LEAST: Final = 16
@@ -67,6 +71,8 @@ class PublisherCredit:
         own.credit_upto = 0
         own.is_mqtt = session.connection is not None and self._shared.connections[session.connection].is_mqtt
         own.earned_window = flow.publish_window if own.is_mqtt or session.is_condition else flow.publish_first_window
+        if not session.knows_folds:
+            own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
         own.budget = self._budget(session)
         if own.budget is not None:
             own.budget.clients += 1

@@ -210,7 +210,12 @@ class Player:
         window = int(options.get("window", "100"))
         instance = int(options.get("instance", "1"))
         durable = "durable" in options
-        self._say(name, frames.Hello(frames.VERSION, plain[0] if plain else name, instance, window, durable))
+        self._say(
+            name,
+            frames.Hello(
+                frames.VERSION, plain[0] if plain else name, instance, window, durable, folds=True, durable_folds=True
+            ),
+        )
 
     def _do_publish(self, words: list[str], command: str) -> None:
         name, first, *ones = words

@@ -156,7 +156,8 @@ def told(edge: Edge, connection: int) -> frames.Acknowledged:
 
 def test_the_first_window_grows_with_accepted_publications_alone() -> None:
     edge = Edge(Config())
-    connection = edge.login()
+    connection = edge.connect()
+    say(edge, connection, msgspec.structs.replace(hello(), folds=True))
     refuse(edge, connection, 1, 10)
     sent, windows = 10, [told(edge, connection).window]
     for _ in range(2):
@@ -165,6 +166,14 @@ def test_the_first_window_grows_with_accepted_publications_alone() -> None:
         edge.acknowledge(edge.key(connection), sent)
         windows.append(told(edge, connection).window)
     assert windows == [256, 2304, WINDOW]
+
+
+def test_an_sdk_from_before_rules_can_take_a_list_of_1024_in_one_step() -> None:
+    edge = Edge(Config())
+    connection = edge.connect()
+    say(edge, connection, hello())
+    (welcome,) = edge.heard(connection)
+    assert welcome.publish_window // 4 == 1024, "its batch; a list that needs two interleaves with concurrent ones"
 
 
 def test_a_few_refused_publications_change_nothing() -> None:
