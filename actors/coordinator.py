@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
+from actors.full_disk import wait_for_space
 from actors.processes import actor_options, leave, node_id, nodes_alive, prepare_process
 from actors.standby import NAMES, Standby, other_name
 from actors.succession import Succession, Where, where
@@ -109,6 +110,7 @@ class CoordinatorActor:
                 prepare_process()
                 self._waits.set()
                 await self._succession.take()
+            await wait_for_space("the next coordinator", self._settings.directory)
             if self._succession.node() is None:
                 self._succession.release()  # the cluster was stopped
                 return

@@ -12,12 +12,13 @@ between the two may leave a line twice, and never none. At its limit the file is
 one before.
 
 `Writer` writes in a thread of its own: whatever portions wait go into one transaction, so that a disk that is slow to
-sync makes larger transactions and not longer queues.
+sync makes larger transactions and not longer queues. On a full disk it tries the same transaction until it fits.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import queue
 import sqlite3
@@ -26,6 +27,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from actors.database import StoreError, open_database, transaction
+from actors.full_disk import RETRY_S, DiskWait, is_disk_full
 from cluster.connection_point.journal import (
     ASIDE,
     Append,
@@ -90,6 +92,8 @@ CREATE TABLE IF NOT EXISTS withdrawals (
     PRIMARY KEY (publisher, instance, sequence)) WITHOUT ROWID;
 """
 
+log = logging.getLogger("kittiwake")
+
 
 def sessions_path(directory: Path, slot: int) -> Path:
     """Return where the connection point of this slot keeps its durable sessions and valid publications."""
@@ -115,16 +119,21 @@ class DeadLetters:
         self._limit = limit_bytes
 
     def add(self, lines: list[bytes]) -> None:
-        """Have the lines on disk on return. Raises OSError."""
+        """Have the lines on disk on return. Raises OSError; then no part of them stays."""
         data = b"".join([line + b"\n" for line in lines])
         with contextlib.suppress(FileNotFoundError):
-            if self._path.stat().st_size + len(data) > self._limit:
+            size = self._path.stat().st_size
+            if size and size + len(data) > self._limit:
                 self._path.replace(self._path.with_name(f"{self._path.name}.1"))
         file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        size = os.fstat(file).st_size
         try:
             while data:
                 data = data[os.write(file, data) :]
             os.fsync(file)
+        except OSError:
+            os.ftruncate(file, size)
+            raise
         finally:
             os.close(file)
 
@@ -136,6 +145,7 @@ class SessionStore:
         """Open the file, made if it is not there. Raises StoreError."""
         self._path = path
         self._dead_letters = dead_letters
+        self._added: list[bytes] = []  # the dead letters of a write that has failed after them
         self._database = open_database(path, FORMAT, _OPEN, timeout_s=5.0)
         try:
             (self._used,) = self._database.execute("SELECT ifnull(max(used), 0) FROM took").fetchone()
@@ -196,15 +206,20 @@ class SessionStore:
         return Recovered(list(sessions.values()), took, valid, withdrawals, listening_us)
 
     def write(self, writes: Iterable[Write]) -> None:
-        """Have all of it on disk on return, in one transaction. Raises StoreError; then nothing of it is there."""
+        """Have all of it on disk on return, in one transaction. Raises StoreError; then nothing of it is there.
+
+        Its dead letters may be. They are not added twice if the same writes are tried again.
+        """
         writes = list(writes)
         letters = [write.line for write in writes if isinstance(write, DeadLetter)]
         try:
-            if letters:
+            if letters and letters != self._added:
                 self._dead_letters.add(letters)
+                self._added = letters
             with transaction(self._database):
                 for write in writes:
                     self._write(write)
+            self._added = []
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{self._path}: {error}") from error
 
@@ -301,6 +316,7 @@ class Writer:
 
     opens:  makes the store when the first portion comes, if `store` is None; so there is no file before it is needed.
     failed: called there, once, with what opening or writing has raised; nothing is written after that.
+    waits:  hears of a full disk, which is no failure. directory: of the file, to tell a full disk from other errors.
     """
 
     def __init__(
@@ -310,7 +326,12 @@ class Writer:
         *,
         stored: Callable[[int], None],
         failed: Callable[[BaseException], None],
+        waits: DiskWait | None = None,
+        directory: Path | None = None,
     ) -> None:
+        self._waits = waits or DiskWait("the session store")
+        self._directory = directory
+        self._closing = threading.Event()
         self._store = store
         self._opens = opens
         self._stored = stored
@@ -324,7 +345,8 @@ class Writer:
         self._waiting.put(portion)
 
     def close(self) -> None:
-        """Write what was given, end the thread, close the file."""
+        """Write what was given, unless the disk is full; end the thread, close the file."""
+        self._closing.set()
         self._waiting.put(None)
         self._thread.join()
         if self._store is not None:
@@ -335,15 +357,32 @@ class Writer:
             portions, ended = self._take()
             if portions:
                 try:
-                    if self._store is None:
-                        self._store = self._opens()
-                    self._store.write(write for portion in portions for write in portion.writes)
+                    if not self._write([write for portion in portions for write in portion.writes]):
+                        log.warning("the disk is still full: what was not acknowledged yet is not stored")
+                        return
                 except BaseException as error:
                     self._failed(error)
                     return
                 self._stored(portions[-1].number)
             if ended:
                 return
+
+    def _write(self, writes: list[Write]) -> bool:
+        """Write them, waiting for disk space if need be. Returns False if the writer was closed meanwhile."""
+        while True:
+            try:
+                if self._store is None:
+                    self._store = self._opens()
+                self._store.write(writes)
+            except StoreError as error:
+                if not is_disk_full(error, self._directory):
+                    raise
+                self._waits.begin(error)
+                if self._closing.wait(RETRY_S):
+                    return False
+            else:
+                self._waits.end()
+                return True
 
     def _take(self) -> tuple[list[Store], bool]:
         """Wait for a portion; return all there are, and whether that was all."""

@@ -7,6 +7,9 @@ A turn takes messages from lanes for TURN_NS, and what is left waits for the nex
 heartbeats reach the coordinator.
 
 A machine that raises is finished: the shell reports it and calls `failed`; nothing of it is used again.
+
+While the coordinator's memory waits for disk space, all later instructions wait behind it, as they may rely on it. Only
+operators' queries and the goodbye to clients pass.
 """
 
 from __future__ import annotations
@@ -16,12 +19,14 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from time import perf_counter_ns
 from typing import Protocol
 
 from actors.certificate_files import CertificateFiles
 from actors.clients import Clients
 from actors.filter_worker import FilterWorker
+from actors.full_disk import RETRY_S, DiskWait, is_disk_full
 from actors.lanes import TURN_NS, Lanes
 from actors.node import busy_cores, resident_bytes
 from actors.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
@@ -29,17 +34,23 @@ from actors.transport import Identity
 from cluster.messages import (
     AdoptOutput,
     Again,
+    Answer,
     AppendOutput,
     Authenticate,
     Broadcast,
     CloseClient,
     Connect,
     Disconnect,
+    DiskFull,
+    Drain,
     Drained,
     Event,
+    Explain,
     Flush,
     Instruction,
     Kill,
+    ListClients,
+    ListUsage,
     Log,
     NameOutputClients,
     ParseFilter,
@@ -53,6 +64,7 @@ from cluster.messages import (
     SendClient,
     ServeClients,
     Spawn,
+    Status,
     Stop,
     Store,
     Stored,
@@ -77,6 +89,12 @@ class Handler(Protocol):
     def handle(self, event: Event) -> list[Instruction]:
         """Take one event; return what to do about it."""
         ...
+
+
+def _needs_no_disk(instruction: Instruction) -> bool:
+    return isinstance(instruction, Send) and isinstance(
+        instruction.message, Status | Answer | Explain | ListClients | ListUsage | Drain
+    )
 
 
 class Shell:
@@ -116,6 +134,10 @@ class Shell:
         """Closed with the shell, after everything else."""
         self.output: OutputSink | None = None
         self.login_checker: LoginChecker | None = None
+        self.directory: Path | None = None
+        """Where the coordinator's memory is stored, to tell a full disk from other errors."""
+        self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.tell(DiskFull(is_full)))
+        self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.tell)
         self._loop = asyncio.get_running_loop()
         self.lanes = Lanes(own, secret, dispatch=self.dispatch, runs=lambda: not self._stopped, turn_ns=turn_ns)
@@ -255,9 +277,13 @@ class Shell:
         self._failed(error)
 
     def _execute(self, instructions: Iterable[Instruction]) -> None:
+        waited = len(self._postponed)
         for instruction in instructions:
+            # The answer to a request that has changed the memory comes behind its Persist, so it waits as well.
+            if self._postponed and (len(self._postponed) > waited or not _needs_no_disk(instruction)):
+                self._postponed.append(instruction)
             # Nearly all of them are one of three: a pattern takes five times as long.
-            if isinstance(instruction, Send):
+            elif isinstance(instruction, Send):
                 self.lanes.send(instruction.peer, encode_message(instruction.message))
             elif isinstance(instruction, SendClient):
                 self.clients.send(instruction.connection, instruction.data)
@@ -304,9 +330,8 @@ class Shell:
             case AppendOutput() | NameOutputClients() | ReadOutput() | SealOutput() | AdoptOutput():
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)
-            case Persist(memory, entry):
-                assert self.supervisor is not None, "only the coordinator has a memory"
-                self.supervisor.persist(memory, entry)
+            case Persist():
+                self._persist(instruction)
             case Spawn(peer, incarnation, client_address):
                 assert self.supervisor is not None, "only the coordinator starts processes"
                 self.supervisor.spawn(peer, incarnation, client_address)
@@ -316,6 +341,25 @@ class Shell:
             case Stop(peer, incarnation):
                 assert self.supervisor is not None, "only the coordinator ends processes"
                 self.supervisor.stop(peer, incarnation)
+
+    def _persist(self, instruction: Persist) -> None:
+        assert self.supervisor is not None, "only the coordinator has a memory"
+        try:
+            self.supervisor.persist(instruction.memory, instruction.entry)
+        except Exception as error:
+            if not is_disk_full(error, self.directory):
+                raise
+            self.disk_wait.begin(error)
+            self._postponed.append(instruction)
+            self._loop.call_later(RETRY_S, self._execute_postponed)
+
+    def _execute_postponed(self) -> None:
+        if self._stopped:
+            return
+        postponed, self._postponed = self._postponed, []
+        self.act(lambda: postponed)
+        if not self._postponed and not self._stopped:
+            self.disk_wait.end()
 
     def _tick(self) -> None:
         self._ticked_ns = perf_counter_ns()

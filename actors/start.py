@@ -37,6 +37,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
     Connect,
+    DiskFull,
     Drained,
     Event,
     Instruction,
@@ -59,12 +60,17 @@ SLOTS = 2047
 
 
 class Clocked:
-    """Tells the coordinator's machine the time before each event, so that durations are exact to the millisecond."""
+    """Tells the coordinator's machine the time before each event, so that durations are exact to the millisecond.
+
+    The clock stands still while the disk is full. The machine's instructions wait then, and it would replace healthy
+    slices for not answering them.
+    """
 
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
         self._machine = machine
         self._measures = measures
         self._now_ms = 0
+        self.is_disk_full = False
 
     def handle(self, event: Event) -> list[Instruction]:
         """Return the machine's instructions for an event, after those for the time."""
@@ -72,7 +78,12 @@ class Clocked:
             self._measures.report(
                 {}, event.now_ms
             )  # others report to the coordinator; its own are read by the exporter
-        if isinstance(event, Tick | Drained):
+        if isinstance(event, DiskFull):
+            self.is_disk_full = event.is_full
+            self._machine.process = {**(self._machine.process or {}), "disk_full": int(event.is_full)}
+        if self.is_disk_full and isinstance(event, Tick):
+            return []
+        if self.is_disk_full or isinstance(event, Tick | Drained):
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000
         if now_ms == self._now_ms:
@@ -106,15 +117,17 @@ async def start_coordinator(
     interval_ms = 1000 if config is None else config.metrics.interval_ms
     measures = Measures(COORDINATOR, interval_ms)
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
+    shell.directory = None if config is None else config.directory
+    clocked = Clocked(machine, measures)
     address = host, await shell.listen(host, port)
     try:
         shell.supervisor = supervisor(shell, address)
         if config is not None and config.metrics.enabled:
-            _export_cluster(shell, machine, measures, config, host, more)
+            _export_cluster(shell, machine, clocked, measures, config, host, more)
     except BaseException:
         await shell.stop()
         raise
-    shell.handler = Clocked(machine, measures)
+    shell.handler = clocked
     shell.perform(machine.start())
     return shell, address
 
@@ -122,6 +135,7 @@ async def start_coordinator(
 def _export_cluster(
     shell: Shell,
     machine: Coordinator,
+    clocked: Clocked,
     measures: Measures,
     config: Config,
     host: str,
@@ -130,7 +144,8 @@ def _export_cluster(
     """Serve the coordinator's metrics and the list of all endpoints; write that list to the data directory as well."""
 
     def series() -> Iterator[Series]:
-        yield from series_of(COORDINATOR, 0, machine.gauges() | measures.totals(), machine.histograms())
+        gauges = machine.gauges() | measures.totals() | {"disk_full": int(clocked.is_disk_full)}
+        yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
         yield from more()
 
     def targets() -> bytes | None:
@@ -285,7 +300,9 @@ def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
     store = opens() if path.exists() else None
     memory = Recovered([], [], [], []) if store is None else store.read()
     restored = JournalRestored(memory, time.time_ns() // 1000)
-    shell.session_writer = Writer(store, opens, stored=shell.stored, failed=shell.store_failed)
+    shell.session_writer = Writer(
+        store, opens, stored=shell.stored, failed=shell.store_failed, waits=shell.disk_wait, directory=config.directory
+    )
     return restored
 
 

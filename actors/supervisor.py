@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any
 
+from actors.database import StoreError
+from actors.full_disk import is_disk_full
 from actors.shell import Shell
 from actors.spares import PREFIX, Spares, call
 from actors.store import CoordinatorStore
@@ -72,14 +74,25 @@ class RaySupervisor:
         """Begin to start a process."""
         if not self._closed:
             name = actor_name(peer, incarnation)
-            spare = self._spares.take()
-            if spare is None:
-                making = self._run(asyncio.to_thread(self._make, name))
-            else:
-                self._store.call(name, spare[0])
-                making = self._run(_returned(spare[1]))
+            spare = self._take_spare(name)
+            making = self._run(asyncio.to_thread(self._make, name) if spare is None else _returned(spare))
             self._made[peer, incarnation] = making
             self._run(self._begin(peer, incarnation, client_address, making))
+
+    def _take_spare(self, name: str) -> Any | None:
+        """Return a spare that is recorded as the process of this name; None if a new process has to be started."""
+        spare = self._spares.take()
+        if spare is None:
+            return None
+        try:
+            self._store.call(name, spare[0])
+        except StoreError as error:
+            if not is_disk_full(error, self._shell.directory):
+                raise
+            log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, error)
+            self._run(asyncio.to_thread(_kill, spare[1]))
+            return None
+        return spare[1]
 
     def stop(self, peer: Peer, incarnation: int) -> None:
         """Begin to end a process."""

@@ -32,7 +32,8 @@ ADDRESSES = 4
 def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool) -> None:
     """Show the state of the cluster that runs on this machine, as `kittiwake top` does, once.
 
-    Exit code 0 if all of it serves, 1 if a process is lost, the cluster is not serving, or none runs.
+    Exit code 0 if all of it serves, 1 if a process is lost or waits for disk space, the cluster is not serving, or none
+    runs.
 
     \b
     kittiwake status
@@ -48,7 +49,8 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         if verbose:
             click.echo("\n" + describe(document))
-    ctx.exit(0 if document.get("state") == "serving" and not document.get("lost") else 1)
+    is_healthy = document.get("state") == "serving" and not document.get("lost") and not disk_line(document)
+    ctx.exit(0 if is_healthy else 1)
 
 
 async def _read(config: Config) -> dict[str, Any]:
@@ -81,6 +83,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *mqtt_line(mqtt, config),
             *rules_line(view.status),
             f"data in {directory}",
+            *disk_line(view.status),
             *([f"the users stay as they were: {failed}"] if failed else []),
         ]
     )
@@ -90,6 +93,14 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
     """Return a line that says where MQTT clients connect; none if they can't."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
     return [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
+
+
+def disk_line(document: Mapping[str, Any]) -> list[str]:
+    """Return a line that names the processes that wait for disk space; none if there are none."""
+    waiting = ["coordinator"] if document.get("coordinator", {}).get("disk_full") else []
+    members = document.get("members", [])
+    waiting += [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("disk_full")]
+    return [f"THE DISK IS FULL, waiting for space: {', '.join(waiting)}"] if waiting else []
 
 
 def rules_line(document: Mapping[str, Any]) -> list[str]:

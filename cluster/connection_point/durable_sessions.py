@@ -246,6 +246,10 @@ class DurableSessions:
             durable.retry_due(self._shared.now_ms)
             if not durable.has_delayed:
                 del self._retrying[number]
+        if self._journal.is_disk_full:
+            # Their windows move only with the disk, so these clients are not the slow ones.
+            for durable in self._resident_sessions:
+                self._shared.sessions[durable.number].stalled_ms = None
         self._expire()
 
     def _expire(self) -> None:

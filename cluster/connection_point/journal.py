@@ -244,6 +244,8 @@ class Journal:
     """Portions, from being gathered to being on disk."""
 
     def __init__(self) -> None:
+        self.is_disk_full = False
+        """Whether the oldest portion waits for disk space."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._actions: list[Callable[[], None]] = []

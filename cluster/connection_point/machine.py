@@ -38,6 +38,7 @@ from cluster.messages import (
     ClientFree,
     ClientFull,
     ClientReads,
+    DiskFull,
     Drained,
     Event,
     FilterParsed,
@@ -135,6 +136,8 @@ class ConnectionPoint:
                     if isinstance(one, DurableSession) and one.number in self._shared.sessions:
                         self._shared.touched[one.number] = self._shared.sessions[one.number]
                 parts.client_departure.see_emptied()
+            case DiskFull(is_full):
+                parts.journal.is_disk_full = is_full
             case JournalRestored(memory, now_us):
                 self._shared.time_us = now_us
                 parts.durable_sessions.restore(memory)
@@ -274,6 +277,7 @@ class ConnectionPoint:
             "durable_arriving": len(parts.resident_sessions.arriving),
             "durable_bytes": parts.resident_sessions.room.bytes,
             "unstored_portions": parts.journal.underway,
+            "disk_full": int(parts.journal.is_disk_full),
             "in_flight": parts.publication_intake.books.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.notification_intake.held),

@@ -136,6 +136,12 @@ class Stored(NamedTuple):
     upto: int
 
 
+class DiskFull(NamedTuple):
+    """A Store or Persist has begun to wait for disk space (True), or has been written after that (False)."""
+
+    is_full: bool
+
+
 class NotStored(NamedTuple):
     """The AppendOutput of this number was not written, as the disk has no room for its rows. A later one may fit."""
 
@@ -196,6 +202,7 @@ Event = (
     | Died
     | JournalRestored
     | Stored
+    | DiskFull
     | NotStored
     | OutputMarks
     | OutputSealed

@@ -271,6 +271,11 @@ DELIVERY = (
         "Runs of publications whose acknowledgement waits for a place in a subscriber's queue.",
         "held_runs",
     ),
+    _gauge(
+        "disk_full",
+        (CONNECTION_POINT, COORDINATOR),
+        "1 while a write to the data directory waits for disk space, else 0.",
+    ),
 )
 
 DELAYS = (

@@ -226,6 +226,15 @@ groups:
           description: >-
             Publishers that wait for ack="stored" are held up. Make room on the disk of the output's directory, or shorten
             the retention.
+      # Writers wait from the first write that does not fit.
+      - alert: KittiwakeDiskFull
+        expr: max by (cluster) (kittiwake_disk_full) == 1
+        labels: {severity: page}
+        annotations:
+          summary: "the disk of the data directory is full"
+          description: >-
+            Durable sessions, valid publications and their publishers wait, and so do scaling and recovery. Nothing that
+            was acknowledged is lost. Free some space, and they go on. `kittiwake status` names the processes that wait.
       # One failed write is tried again; more than one a minute for five minutes is a disk or a mount that is broken.
       - alert: KittiwakeOutputFails
         expr: sum by (cluster, slot) (rate(kittiwake_output_errors_total[5m])) > 1 / 60

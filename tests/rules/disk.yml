@@ -15,6 +15,19 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeOutputDiskFull", alertstate="firing", severity="page", slot="0"}', value: 1}
 
+  - name: the data directory is full for two processes, one alert at once
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_disk_full{layer="connection_point", slot="0"}', values: '0x4 1x20'}
+      - {series: 'kittiwake_disk_full{layer="coordinator", slot="0"}', values: '0x4 1x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 1m, exp_samples: []}
+      - expr: 'ALERTS'
+        eval_time: 75s
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeDiskFull", alertstate="firing", severity="page"}', value: 1}
+
   - name: writes of one exit point fail all the time, one of another one has
     interval: 15s
     input_series:
