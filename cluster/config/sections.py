@@ -278,8 +278,8 @@ class Durable(Settings, frozen=True):
     total_bytes: Bytes kept for all sessions; beyond it a session that gets a notification loses its oldest.
     expires_s: How long a session is kept without a connection, if the client does not say.
     expires_s_max: The longest such time that a client may ask for.
-    max_deliver: How often a notification is delivered without an acknowledgement, if the client does not say; then it
-        goes to the dead-letter file.
+    max_deliver: How often a program may see a notification without acknowledging it, unless the client sets its own
+        limit; then the notification goes to the dead-letter file.
     unsettled_ranges: Gaps in a client's acknowledgements; with so many, it gets nothing new before one is closed.
     publisher_away_s: How long a session that has moved, or was recovered, recognises what it had from a publisher
         before. A publisher that is cut off for longer and then repeats publications may be heard twice, or not at all.
