@@ -176,6 +176,7 @@ class Recoveries:
         self._roster.let_in(
             [slot for slot in connection_points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
         )
+        self._leavers.forget_stopped()
         self._leavers.see_off()
         if self._configured != {COPIES: 1} | shared.memory.configured:  # older data directories name no copies
             self._scaling.scale_as_configured(self._configured)

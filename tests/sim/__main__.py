@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from fnmatch import fnmatchcase
 
 import click
 
@@ -21,7 +22,12 @@ assert all(ENTERED), "their mutants are entered on import"
 @click.command()
 @click.option("--seeds", default=300, show_default=True, help="How many seeds to run.")
 @click.option("--first", default=0, show_default=True, help="The first of them.")
-@click.option("--scenario", default="mixed", show_default=True, type=click.Choice(sorted(SCENARIOS)))
+@click.option(
+    "--scenario",
+    default="mixed",
+    show_default=True,
+    help=f"Several, separated by commas or as a pattern such as '*+copies', take turns. {', '.join(SCENARIOS)}.",
+)
 @click.option("--replay", type=int, help="Print the whole trace of one seed.")
 @click.option("--shrink", "shrinks", is_flag=True, help="With --replay: leave out what the failure does not need.")
 @click.option("--mutant", type=click.Choice(sorted(MUTANTS)), help="Break the protocol in this way first.")
@@ -41,15 +47,18 @@ def main(
     if mutants:
         _table(seeds)
         return
+    names = [name for name in SCENARIOS if any(fnmatchcase(name, pattern) for pattern in scenario.split(","))]
+    if not names:
+        raise click.BadParameter(f"no scenario is called {scenario!r}", param_hint="--scenario")
     with applied(mutant):
         if replay is not None:
-            _replay(replay, scenario, shrinks)
+            _replay(replay, names[replay % len(names)], shrinks)
             return
         began = time.monotonic()
         steps = publications = notifications = changes = 0
         failed = []
         for seed in range(first, first + seeds):
-            outcome = play(seed, scenario)
+            outcome = play(seed, names[seed % len(names)])
             steps += outcome.steps
             publications += outcome.publications
             notifications += outcome.notifications
@@ -66,7 +75,8 @@ def main(
             f"{notifications} notifications, {changes} view changes, {time.monotonic() - began:.1f} s"
         )
         if failed and mutant is None:
-            sys.exit(f"a short trace: python -m tests.sim --scenario {scenario} --replay {failed[0]} --shrink")
+            name = names[failed[0] % len(names)]
+            sys.exit(f"a short trace: python -m tests.sim --scenario {name} --replay {failed[0]} --shrink")
 
 
 def _replay(seed: int, scenario: str, shrinks: bool) -> None:

@@ -25,6 +25,7 @@ from cluster.messages import (
     Commit,
     Connect,
     Deliver,
+    Disconnect,
     Drained,
     Flush,
     Gone,
@@ -51,7 +52,7 @@ from tests.unit.exit_point import test_exit_point as exits
 from tests.unit.matcher import test_changes as matchers
 from tests.unit.matcher.test_changes import AP4, FORM, MOVES, ONE, STAYS, TWO, change
 from tests.unit.test_access_point import publications
-from tests.unit.views import member, prepare, view
+from tests.unit.views import grid_view, member, prepare, view
 
 CP0, CP1, M0, M1 = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1), Peer(MATCHER, 0), Peer(MATCHER, 1)
 
@@ -380,6 +381,14 @@ def test_a_recovery_ends_what_a_role_had_prepared() -> None:
     assert role.handle(LaneUp(Peer(MATCHER, 2))) == [], "nobody waits for it"
     out = role.handle(Received(COORDINATOR_PEER, prepare(view(4, matchers=(0, 1, 2)))))
     assert len(out) == 1
+
+
+def test_a_role_ends_its_lane_to_a_matcher_that_a_failover_has_dropped() -> None:
+    """Gone may have been lost in a crash of the coordinator."""
+    before, after = grid_view([[0], [1]]), grid_view([[0], [0]], 2)
+    role = role_in(before, Peer(ACCESS_POINT, 0))
+    out = role.handle(Received(COORDINATOR_PEER, Recover(2, list(after.members), after.owners, [(MATCHER, 1)])))
+    assert out == [Disconnect(before.member(M1)), Send(COORDINATOR_PEER, Installed(2))]
 
 
 def test_a_new_incarnation_gets_its_first_view_by_recover() -> None:

@@ -43,7 +43,7 @@ from cluster.view.routing import access_point_of
 from cluster.wire import frames
 from tests.unit.connection_point.test_notify import listening, sequences_of, tokens_of
 from tests.unit.edge import Edge, deliver, publish, small_config
-from tests.unit.views import prepare, view
+from tests.unit.views import grid_view, prepare, view
 
 AP0, AP1, EP0 = Peer(ACCESS_POINT, 0), Peer(ACCESS_POINT, 1), Peer(EXIT_POINT, 0)
 ME = (CONNECTION_POINT, 0)
@@ -233,6 +233,18 @@ def test_only_what_a_new_matcher_owns_is_sent_to_it_again() -> None:
     assert changes_of(edge) == [], "the matchers have them"
     recover(edge, view(5, matchers=(0, 1)), ME)
     assert [one for _, changes in changes_of(edge) for one in changes] == held, "as the matchers sweep what was its"
+
+
+def test_a_new_matcher_gets_all_it_holds_and_a_failover_needs_nothing() -> None:
+    edge = Edge(small_config())
+    client = edge.login()
+    for number in range(3):
+        edge.subscribe(client, number)
+    held = list(edge.machine._shared.connections[client].session.subscriptions.held.values())
+    recover(edge, grid_view([[0, 1], [1]], 2), (MATCHER, 1))
+    assert [one for _, changes in changes_of(edge) for one in changes] == held
+    recover(edge, grid_view([[1], [1]], 3), (MATCHER, 0))
+    assert changes_of(edge) == []
 
 
 def test_an_answer_of_before_the_recovery_is_none() -> None:

@@ -15,6 +15,7 @@ from cluster.messages import (
     MATCHER,
     AskSeen,
     Peer,
+    Persist,
     Resume,
     SeenLately,
     Send,
@@ -167,6 +168,19 @@ def test_a_repair_outlives_the_coordinator(cold):
     control.rejoin()
     control.settle()
     assert sorted(*partitions(control)) == [0, 1]
+
+
+def test_the_slot_of_a_dropped_matcher_is_free_again_if_the_coordinator_crashes_midway():
+    control = served()
+    control.silent.add(Peer(EXIT_POINT, 1))
+    control.ask("scale", exit_points=2)
+    first_write = next(one for one in control.die(M0) if isinstance(one, Persist) and decode_memory(one.memory).leaving)
+    control._memory = first_write.memory
+    control = control.restart()
+    control.rejoin()
+    control.pass_ms(2000)
+    control.settle()
+    assert (partitions(control), control.operation()["state"]) == (((0, 1),), "done")
 
 
 @pytest.mark.parametrize(("command", "arguments"), [("abort", {}), ("scale", {"matcher_copies": 1})])

@@ -28,7 +28,7 @@ from cluster.messages import (
 )
 from cluster.view import View, key_group
 from cluster.wire.columns import UINT32, UINT64, u16, unpack
-from tests.unit.views import view
+from tests.unit.views import grid_view, view
 
 BEFORE = view(1, access_points=(4, 5), matchers=(0,))
 AFTER = view(2, access_points=(4, 5), matchers=(0, 1))
@@ -156,6 +156,19 @@ def test_the_publications_since_the_last_step_make_the_next_one_longer(monkeypat
         source.transfer.matched(publications)
         counts.append(len(copied(source.step()[0])))
     assert counts == [10 + 5 * module.EARNED_US, 10, 100]
+
+
+def test_a_source_sends_everything_to_each_new_copy_and_keeps_it() -> None:
+    source = Side(0, grid_view([[0]], access_points=(4, 5)), grid_view([[0], [1], [2]], 2, access_points=(4, 5)))
+    source.put(MOVES[0])
+    source.mark(4)
+    targets = [Peer(MATCHER, 1), Peer(MATCHER, 2)]
+    assert [(peer, copied([(peer, message)])) for peer, message in source.all_steps()] == [
+        (target, [MOVES[0]]) for target in targets
+    ]
+    late = change(9, STAYS[0])
+    assert source.transfer.changed(5, late, key_group(STAYS[0])) == [Send(one, GroupCopy(2, [late])) for one in targets]
+    assert (source.transfer.lost, source.transfer.mixes) == ([], False)
 
 
 def test_a_newcomer_among_the_access_points_is_not_waited_for() -> None:
