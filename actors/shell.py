@@ -28,7 +28,7 @@ from actors.clients import Clients
 from actors.filter_worker import FilterWorker
 from actors.full_disk import RETRY_S, DiskWait, is_disk_full
 from actors.lanes import TURN_NS, Lanes
-from actors.node import busy_cores, resident_bytes
+from actors.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.transport import Identity
 from cluster.messages import (
@@ -76,6 +76,8 @@ from cluster.wire.codec import encode_message
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
 """So long after the last tick, the next one does not wait for the loop's timer."""
+YIELD_NS_MOST = 10_000_000
+"""The most that a busy machine adds to the pause between two steps of background work."""
 
 DRAINED = Drained()
 RESTING = Drained(rested=False)
@@ -146,6 +148,7 @@ class Shell:
         self._drain_began_ns = 0
         self._ticked_ns = perf_counter_ns()
         self._resting = False
+        self._waited_ns = 0
         self._stopped = False
         self._ticker: asyncio.TimerHandle | None = None
 
@@ -263,9 +266,14 @@ class Shell:
             self.measures.worked(perf_counter_ns() - began_ns)
 
     def _rest(self) -> None:
-        """Drain again after a pause as long as this turn was."""
+        """Drain again after a pause as long as this turn was, plus the time spent waiting for a core since the last.
+
+        So background work runs at half speed on an idle machine, and gives way to the data path on a busy one.
+        """
         self._resting = True
-        self._loop.call_later((perf_counter_ns() - self._drain_began_ns) / 1e9, self._rested)
+        before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()
+        pause_ns = perf_counter_ns() - self._drain_began_ns + min(self._waited_ns - before_ns, YIELD_NS_MOST)
+        self._loop.call_later(pause_ns / 1e9, self._rested)
 
     def _rested(self) -> None:
         self._resting = False
