@@ -202,7 +202,7 @@ def quantiles(values: Sequence[float | None]) -> dict[str, float | None]:
 def figures_of(seen: Seen) -> dict[str, Any]:
     """Return the figures of a run."""
     counts, examples = count(seen)
-    faults = [
+    faults: list[dict[str, Any]] = [
         figures_of_fault(fault, seen) | {"delivery_gap_s": gap_s}
         for fault, gap_s in zip(seen.faults, delivery_gaps_s(seen), strict=True)
     ]
