@@ -155,9 +155,7 @@ class Autoscaling:
         if entry.outcome == "advised" and entry.repeats == 1:
             for one in entry.decision.layers:
                 if one.layer in entry.decision.targets:
-                    log.warning(
-                        "the autoscaler advises %s %d -> %d: %s", one.layer, one.size, one.target, one.why_not_less
-                    )
+                    log.warning("the autoscaler advises %s: %s", one.change, one.why)
 
     def _request(self, resizing: ResizeRequest) -> None:
         assert self._shell is not None, "begun"

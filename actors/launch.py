@@ -34,6 +34,8 @@ from actors.spares import PREFIX
 from actors.standby import NAMES
 from actors.supervisor import STOP_S
 from actors.users_file import UsersFile
+from autoscaler.grid import Grid
+from autoscaler.partitioning import initial_grid
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
 from autoscaler.signals import LAYERS
@@ -181,7 +183,7 @@ def follow(config: Config, policy: ScalingPolicy) -> Config:
     """Return the configuration with what the policy sets: how often slices report, and the sizes to start with.
 
     A layer starts with the policy's initial_replicas, else with the configuration's size, within min_replicas and
-    max_replicas.
+    max_replicas. For matchers these count processes, and the nearest allowed grid is taken.
     """
     initial = {}
     for layer in LAYERS:
@@ -189,6 +191,9 @@ def follow(config: Config, policy: ScalingPolicy) -> Config:
         if one is not None:
             own = getattr(config.layers, f"{layer}s") if one.initial_replicas is None else one.initial_replicas
             initial[f"{layer}s"] = min(max(own, one.min_replicas), one.max_replicas)
+    if policy.layers.matcher is not None:
+        grid = initial_grid(policy.layers.matcher, Grid(config.layers.matchers, config.layers.matcher_copies))
+        initial |= {"matchers": grid.partitions, "matcher_copies": grid.copies}
     return msgspec.structs.replace(
         config,
         layers=msgspec.structs.replace(config.layers, **initial),

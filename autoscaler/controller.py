@@ -28,7 +28,9 @@ import msgspec
 from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.effectiveness import Block
+from autoscaler.grid import Grid
 from autoscaler.signals import LAYERS, Signals
+from cluster.messages import MATCHER
 
 KEPT: Final = 500
 """Decisions kept for `kittiwake autoscaler explain`; equal ones in a row count as one."""
@@ -49,17 +51,30 @@ class ResizeRequest(msgspec.Struct, frozen=True):
     """Instruction: ask the coordinator for these sizes; a layer that is not named keeps its size.
 
     strategy: how the view changes; None for the coordinator's own.
+    grid:     the shape of the matchers in `sizes`; None for one copy of each.
 
     Performing it twice is harmless. Call `accepted`, `refused` and `ended` with what became of it.
     """
 
     sizes: dict[str, int]
     strategy: str | None = None
+    grid: Grid | None = None
+
+    @property
+    def shape(self) -> dict[str, int]:
+        """The sizes, with the number of partitions if the matchers change."""
+        return self.sizes | self._grid.sizes if MATCHER in self.sizes else self.sizes
+
+    @property
+    def _grid(self) -> Grid:
+        return self.grid or Grid(self.sizes[MATCHER])
 
     @property
     def arguments(self) -> dict[str, Any]:
         """The arguments of the coordinator's `scale`."""
         sizes: dict[str, Any] = {PLURALS[layer]: size for layer, size in self.sizes.items()}
+        if MATCHER in self.sizes:
+            sizes |= {"matchers": self._grid.partitions, "matcher_copies": self._grid.copies}
         return sizes if self.strategy is None else {**sizes, "strategy": self.strategy}
 
 
@@ -190,7 +205,7 @@ class Controller:
             return []
         entry.outcome = "requested"
         self._requested, self._asked_s = entry, now_s
-        return [ResizeRequest(dict(decision.targets), decision.strategy)]
+        return [ResizeRequest(dict(decision.targets), decision.strategy, decision.grid)]
 
     # What came of a request -----------------------------------------------------------------------------------------
 
@@ -271,5 +286,5 @@ def _same(one: Decision, other: Decision) -> bool:
 def _gist(decision: Decision) -> Iterator[object]:
     yield from (decision.held.partition(",")[0], decision.mode, decision.targets)
     for layer in decision.layers:
-        yield layer.layer, layer.size, layer.target, layer.missing
+        yield layer.layer, layer.size, layer.target, layer.grid, layer.target_grid, layer.missing
         yield [(stage.name, stage.blocked) for stage in layer.stages]

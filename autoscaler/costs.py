@@ -1,33 +1,42 @@
 """What a publication costs in each layer, as a sum of few terms, and what the terms' coefficients are at first.
 
-A slice's useful time a second, at L publications a second, S subscriptions, rho notifications for each publication, and
-n, p, m, k slices of the four layers:
+A slice's useful time a second, at L publications and C subscription changes a second, S subscriptions, rho
+notifications for each publication, n connection points, p access points, N partitions of K copies, and k exit points:
 
-    connection point    L * (f + g*rho) / n            + w * wakes(L)    f: accept; g: deliver one notification
-    access point        L * (f + d*m) / p              + w * wakes(L)    f: stamp; d: send to one matcher
-    matcher             L * (a + b*S/m)                + w * wakes(L)    a: receive, decode; b: one subscription
-    exit point          L * (a + (f + c*m + g*rho)/k)  + w * wakes(L)    c: a matcher's answer; g: list a delivery
+    connection point    (L * (f + g*rho) + C * u) / n
+    access point        (L * (f + d*N) + C * u) / p
+    matcher             L * (a + r*sqrt(S/N) + b*S/N) / K + C * u / N
+    exit point          L * (a + (f + c*N + g*rho) / k)
 
-So each layer has a part that every slice pays for every publication (`fixed`: a) and one that more slices share
-(`shared`: the rest). A matcher's `a` is paid by each, as each publication visits all matchers: if L * a alone is what a
-matcher may be busy, no number of matchers will do. The part of an exit point that more of them do not share is
-expected to be next to nothing, and is there so that measurements may say otherwise.
+    f    accept, stamp or release a publication       d    send it to one partition
+    g    list or deliver one notification             c    join one partition's result
+    a    receive and decode a publication             u    apply one subscription change
+    r    search the index                             b    one subscription that is scanned or matches
+
+Each slice also spends w * wakes(L + C); the copies of a partition share the wake-ups for publications.
+
+A matcher's time is not linear in its subscriptions: with an eighth of them it still takes 0.3 to 0.5 of the time, which
+the three terms fit to within a few percent. So partitions add little capacity, and cost the access points and exit
+points more, while copies divide all of the matching. The exit point's `a`, which more of them do not share, is expected
+to be next to nothing, and is there so that measurements may show otherwise.
 
 wakes(L) is how often publications wake the process up; the more come, the more of them share one wake-up:
 L * WAKES / (L + WAKES). On a machine with two cores a matcher took 320 us a publication at 1,000 a second and 2.6 us at
 62,000 a second; with the first figure as `a` the limit would seem to be 3,000 a second. Wake-ups count as useful time
 in measurements, but not when a layer is sized, as they become fewer when there is more to do.
 
-The first coefficients are from the processor time by process that `bench.pipeline` printed on the same machine.
+The first coefficients are from the processor time by layer that `bench.sweep` measures, on a Xeon of 2.0 GHz.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from autoscaler.grid import partitions_of
 from autoscaler.signals import LAYERS
 from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
@@ -36,23 +45,23 @@ WAKES: Final = 1000.0
 """Publications a second from which on half of them find the process awake."""
 
 Sizes = Mapping[str, int]
-"""Slices of each layer, for all of LAYERS."""
+"""Slices of each layer, for all of LAYERS; and `grid.PARTITIONS`, if matchers have copies."""
 
 Coefficients = dict[str, dict[str, float]]
-"""Layer -> name of the coefficient -> seconds (b: seconds per subscription; g: per notification; w: per wake-up)."""
+"""Layer -> name of the coefficient -> seconds for one unit of its term."""
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {
-    CONNECTION_POINT: ("f", "g", "w"),
-    ACCESS_POINT: ("f", "d", "w"),
-    MATCHER: ("a", "b", "w"),
+    CONNECTION_POINT: ("f", "g", "u", "w"),
+    ACCESS_POINT: ("f", "d", "u", "w"),
+    MATCHER: ("a", "r", "b", "u", "w"),
     EXIT_POINT: ("a", "f", "c", "g", "w"),
 }
 
 PRIOR: Final[Coefficients] = {
-    CONNECTION_POINT: {"f": 1e-6, "g": 6e-7, "w": 2e-4},
-    ACCESS_POINT: {"f": 3e-7, "d": 1e-7, "w": 2e-4},
-    MATCHER: {"a": 1.5e-6, "b": 5e-11, "w": 2e-4},
-    EXIT_POINT: {"a": 1e-8, "f": 5e-7, "c": 2e-7, "g": 1.5e-6, "w": 2e-4},
+    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 5e-5, "w": 2e-4},
+    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-6, "w": 2e-4},
+    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 2e-5, "w": 2e-4},
+    EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "w": 2e-4},
 }
 
 SPREAD: Final = 30.0
@@ -76,44 +85,44 @@ class Load(NamedTuple):
     """What the cluster has to do. Rates are per second, of the whole cluster.
 
     notifications_per_publication: notifications handed to clients, for each publication.
+    changes_per_s: subscriptions opened, updated or closed.
     """
 
     publications_per_s: float
     subscriptions: float
     notifications_per_publication: float = 0.0
+    changes_per_s: float = 0.0
+
+    def at(self, publications_per_s: float) -> Load:
+        """Return the part of this load that passes when only so many publications do: changes wait with them."""
+        share = publications_per_s / self.publications_per_s if self.publications_per_s else 1.0
+        return self._replace(publications_per_s=publications_per_s, changes_per_s=share * self.changes_per_s)
 
 
-class Row(NamedTuple):
-    """The terms of one layer, in the order of NAMES without `w`: seconds a publication = terms . coefficients.
+def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
+    """Return a layer's terms in the order of NAMES, without `w`.
 
-    fixed, shared: those that do not and those that do shrink with the layer's own count; they add up to `terms`.
+    Their products with the coefficients add up to a slice's seconds for each publication of the cluster, including the
+    subscription changes that come with it.
     """
-
-    fixed: tuple[float, ...]
-    shared: tuple[float, ...]
-
-    @property
-    def terms(self) -> tuple[float, ...]:
-        return tuple(one + other for one, other in zip(self.fixed, self.shared, strict=True))
-
-
-def row(layer: str, sizes: Sizes, load: Load) -> Row:
-    """Return a layer's terms at these sizes."""
-    matchers, rho = sizes[MATCHER], load.notifications_per_publication
-    count = sizes[layer]
+    count, partitions, rho = sizes[layer], partitions_of(sizes), load.notifications_per_publication
+    changes = load.changes_per_s / load.publications_per_s if load.publications_per_s else 0.0
     if layer == CONNECTION_POINT:
-        return Row((0.0, 0.0), (1 / count, rho / count))
+        return 1 / count, rho / count, changes / count
     if layer == ACCESS_POINT:
-        return Row((0.0, 0.0), (1 / count, matchers / count))
+        return 1 / count, partitions / count, changes / count
     if layer == MATCHER:
-        return Row((1.0, 0.0), (0.0, load.subscriptions / matchers))
+        held, copies = load.subscriptions / partitions, count / partitions
+        return 1 / copies, math.sqrt(held) / copies, held / copies, changes / partitions
     assert layer == EXIT_POINT, layer
-    return Row((1.0, 0.0, 0.0, 0.0), (0.0, 1 / count, matchers / count, rho / count))
+    return 1.0, 1 / count, partitions / count, rho / count
 
 
-def wakes(publications_per_s: float) -> float:
-    """Return the wake-ups a second that so many publications cause in a process that has the time."""
-    return publications_per_s * WAKES / (publications_per_s + WAKES)
+def wakes(layer: str, sizes: Sizes, load: Load) -> float:
+    """Return the wake-ups a second that a load causes in a slice that has the time."""
+    events = load.publications_per_s + load.changes_per_s
+    copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
+    return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)
 
 
 class Interest(msgspec.Struct, frozen=True, kw_only=True):

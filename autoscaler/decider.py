@@ -17,10 +17,12 @@
     together       a layer that another layer's growth makes too small grows with it, without a delay; one that another
                    layer still needs shrinks only with that one
     limits         min_replicas to max_replicas
+    grid           matchers may take another shape while their number stays (`partitioning.py`)
     transition     all layers at once, as many slices as there is room for; not in an excluded period
 
-Matchers are decided first. Layers whose size depends on others, by a ratio or by the capacity model, are sized for what
-the others are going to have, so that one transition does all of it.
+Matchers are counted in processes, and each stage rounds to a number that makes an efficient grid (`grid.py`). They
+are decided first. Layers whose size depends on others, by a ratio or by the capacity model, are sized for what the
+others are going to have, so that one transition does all of it.
 
 Floors (ratio, memory, connections, schedule) do not come from load. So the gates of ineffective growth and efficiency,
 and the tolerance, do not apply to them.
@@ -40,9 +42,11 @@ from autoscaler.burn import Level, Watch
 from autoscaler.decision import Capacity, Decision, Estimate, Forecast, LayerDecision, Stage
 from autoscaler.effectiveness import Effectiveness
 from autoscaler.gates import cost_per_hour
+from autoscaler.grid import Bounds, Grid, Ladder, grid_of
 from autoscaler.guards import Floor, affordable, free_cores
 from autoscaler.history import History
 from autoscaler.layer import LayerMachine
+from autoscaler.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
 from autoscaler.periods import excluded, period_of
 from autoscaler.policy import ScalingPolicy, SplitMerge
 from autoscaler.rates import Peaks, Rise
@@ -85,6 +89,7 @@ class Decider:
         )
         self._rise = Rise(judged_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
+        self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)
         self._periods = tuple((text, period_of(text)) for text in policy.guards.excluded_periods)
         self._zone = ZoneInfo(policy.timezone)
         self._placements: deque[float] = deque(maxlen=PLACEMENTS)
@@ -123,14 +128,17 @@ class Decider:
             watch.add(now_s, signals)
         self._forecast.observe(now_s, signals.publications_per_s)
         self._rise.add(now_s, signals.publications_per_s)
-        changed = bool(self._sizes) and self._sizes != signals.sizes
+        shape = signals.shape
+        changed = bool(self._sizes) and self._sizes != shape
         if changed:
+            if self._reshaping is not None:
+                self._reshaping.changed()
             for layer, machine in self._layers.items():
                 size = signals.sizes[layer]
                 machine.changed(now_s, size, size - self._sizes[layer])
         if changed or (self._moving and not signals.transition):
             self._settled_s = now_s
-        self._sizes, self._moving = dict(signals.sizes), signals.transition
+        self._sizes, self._moving = shape, signals.transition
         if signals.transition:
             self._unsettled()
             return "transition"
@@ -163,7 +171,11 @@ class Decider:
 
     def _evaluate(self, now_s: float, clock_s: float, signals: Signals) -> Decision:
         levels = {name: watch.level() for name, watch in self._watches.items()}
-        scene = Scene(self._history, levels, self._capacity, signals.sizes)
+        scene = Scene(self._history, levels, self._capacity, self._sizes)
+        bounds = Bounds()
+        if self.policy.layers.matcher is not None:
+            bounds = needed_bounds(self.policy.layers.matcher, scene)
+            scene.grids = ladder(bounds, self.policy.guards.disruption_budget, scene).grids
         self._notes += self.effectiveness.judge(now_s, self._settled_s, self._matured(now_s), scene)
         horizon_s = self.horizon_s()
         ahead = self._forecast.rate_ahead(now_s, horizon_s)
@@ -173,12 +185,15 @@ class Decider:
             against = self.effectiveness.against(now_s, self._settled_s, layer)
             against = against or free_cores(self.policy.guards, signals.cores, scene)
             machine = self._layers[layer]
-            decisions[layer] = one = machine.decide(now_s, scene, ahead, floors.get(layer), against)
-            scene.decided[layer], scene.wanted[layer] = one.target, machine.wanted
-        targets, held = self._transition(clock_s, signals, decisions)
+            one = machine.decide(now_s, scene, ahead, floors.get(layer), against)
+            decisions[layer] = one = self._shaped(now_s, scene, bounds, one) if layer == MATCHER else one
+            scene.decided |= {layer: one.target} if one.target_grid is None else one.target_grid.sizes
+            scene.wanted |= scene.resized(layer, machine.wanted)
+        targets, held = self._transition(clock_s, signals, scene, decisions)
+        grid = decisions[MATCHER].target_grid if MATCHER in targets else None
         for layer, target in targets.items():
             if target > signals.sizes[layer] and self.mode == "auto":
-                self.effectiveness.begin(now_s, layer, targets, scene)
+                self.effectiveness.begin(now_s, layer, targets if grid is None else targets | grid.sizes, scene)
         notes, self._notes = tuple(self._notes), []
         return Decision(
             at_s=clock_s,
@@ -197,9 +212,27 @@ class Decider:
             currency=self.policy.cost.currency,
         )
 
+    def _shaped(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:
+        """Return the matchers' decision with its grids."""
+        assert self._reshaping is not None, "the policy names the matchers"
+        grid, stage = self._reshaping.decide(now_s, scene, bounds, decision, self._layers[MATCHER].wanted)
+        present = grid_of(scene.sizes)
+        stages = decision.stages if stage is None else (*decision.stages, stage)
+        target = decision.target if grid == present else grid.size
+        decision = msgspec.structs.replace(decision, target=target, grid=present, target_grid=grid, stages=stages)
+        budget, room = self.policy.guards.disruption_budget, self._room(scene.history.last)
+        found = obstacle(present, grid, budget, room)
+        if found is None:
+            return decision
+        grid = substitute(grid, bounds, budget, room, scene)
+        return _cut(decision, decision.size if grid == present else grid.size, *found, grid)
+
+    def _room(self, signals: Signals) -> int | None:
+        return signals.placeable if self.policy.guards.require_placeable else None
+
     def _ordered(self) -> list[str]:
-        """Return the layers in the order of deciding: matchers first, as other layers have work for each of them, and a
-        layer that a ratio refers to before the one with the ratio.
+        """Return the layers in the order of deciding: matchers first, as other layers have work for each partition, and
+        a layer that a ratio refers to before the one with the ratio.
         """
         ordered: list[str] = []
 
@@ -223,7 +256,7 @@ class Decider:
         return now_s >= self._settled_s + self.policy.guards.warmup_s + self.policy.look_back_period_s / 3
 
     def _transition(
-        self, clock_s: float, signals: Signals, decisions: dict[str, LayerDecision]
+        self, clock_s: float, signals: Signals, scene: Scene, decisions: dict[str, LayerDecision]
     ) -> tuple[dict[str, int], str]:
         """Return the targets of one transition, and why there is none. Growth for an SLO goes first, shrinking last."""
 
@@ -231,11 +264,7 @@ class Decider:
             grows = decisions[layer].target > signals.sizes[layer]
             return 0 if grows and _slo_asks(decisions[layer]) else 1 if grows else 2
 
-        wanted = {
-            layer: decisions[layer].target
-            for layer in sorted(decisions, key=rank)
-            if decisions[layer].target != signals.sizes[layer]
-        }
+        wanted = {layer: decisions[layer].target for layer in sorted(decisions, key=rank) if decisions[layer].changes}
         floors = [
             Floor(layer, one.of, one.one_per) for layer, machine in self._layers.items() for one in machine.ratios
         ]
@@ -250,10 +279,19 @@ class Decider:
                 decisions[layer] = _cut(decisions[layer], signals.sizes[layer], "excluded", f"excluded period {period}")
             held = "" if urgent else f"excluded period {period}"
             wanted = urgent
-        room = signals.placeable if self.policy.guards.require_placeable else None
-        targets, cut = affordable(self.policy.guards.disruption_budget, room, signals.sizes, wanted, floors)
+        room, steps = self._room(signals), Ladder(signals.sizes[MATCHER])
+        if MATCHER in wanted and (grid := decisions[MATCHER].target_grid) is not None:
+            steps = steps_to(grid, scene)
+            if room is not None:  # for the processes that start in place of others
+                room -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
+        budget = self.policy.guards.disruption_budget
+        targets, cut = affordable(budget, room, signals.sizes, wanted, floors, steps.grids)
         for layer, (word, reason) in cut.items():
-            decisions[layer] = _cut(decisions[layer], targets.get(layer, signals.sizes[layer]), word, reason)
+            target = targets.get(layer, signals.sizes[layer])
+            grid = steps.grid(target) if layer == MATCHER and layer in targets else None
+            decisions[layer] = _cut(decisions[layer], target, word, reason, grid)
+        if MATCHER in wanted and decisions[MATCHER].changes:
+            targets[MATCHER] = decisions[MATCHER].target  # also where only the shape changes
         return targets, held
 
     def _estimated(self, decision: LayerDecision, scene: Scene) -> LayerDecision:
@@ -308,10 +346,17 @@ def _slo_asks(decision: LayerDecision) -> bool:
     )
 
 
-def _cut(decision: LayerDecision, target: int, word: str, reason: str) -> LayerDecision:
+def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
+    """Return the decision with a nearer target. grid: of that target; None for the present one."""
     stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
+    grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"
     less = decision.why_not_less if decision.target >= target else f"transition: {reason}"
     return msgspec.structs.replace(
-        decision, target=target, stages=(*decision.stages, stage), why_not_more=more, why_not_less=less
+        decision,
+        target=target,
+        target_grid=grid,
+        stages=(*decision.stages, stage),
+        why_not_more=more,
+        why_not_less=less,
     )

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 import msgspec
 
+from autoscaler.grid import Grid, Work
 from autoscaler.signals import Signals
 
 
@@ -56,6 +57,7 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
     busy:    useful share of its busiest slice over the look-back period.
     missing: triggers without signals.
     why_not_more, why_not_less: sentences for people.
+    grid, target_grid: of matchers, the shapes of `size` and `target`; they may differ while the size stays.
     """
 
     layer: str
@@ -68,13 +70,33 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
     missing: tuple[str, ...] = ()
     why_not_more: str = ""
     why_not_less: str = ""
+    grid: Grid | None = None
+    target_grid: Grid | None = None
+
+    @property
+    def changes(self) -> bool:
+        """Whether the layer is to have another size or shape."""
+        return self.target != self.size or self.target_grid != self.grid
+
+    @property
+    def change(self) -> str:
+        """The change as text: `exit_point 1 -> 2`, `matcher 2 -> 4 (2 x 1 -> 2 x 2)`."""
+        grids = "" if self.grid is None else f" ({self.grid} -> {self.target_grid})"
+        return f"{self.layer} {self.size} -> {self.target}{grids}"
+
+    @property
+    def why(self) -> str:
+        """The reason for the change."""
+        shapes = [stage.reason for stage in self.stages if stage.name == "grid" and stage.blocked is None]
+        return shapes[0] if shapes else self.why_not_less
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
     """One evaluation.
 
     at_s:     when, unix seconds.
-    targets:  the layers to change, with their new sizes; empty for no change.
+    targets:  the layers to change, with their new sizes; empty for no change. Matchers are counted in processes, and
+              are listed with their present number if only their `grid` changes.
     held:     why nothing was evaluated or changed (`paused`, `transition`, `warm-up`, `excluded period`, ...), or
               empty.
     notes:    what earlier decisions turned out to bring, such as growth that was ineffective.
@@ -100,6 +122,11 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     cost_per_hour: float = 0.0
     target_cost_per_hour: float = 0.0
     currency: str = "EUR"
+
+    @property
+    def grid(self) -> Grid | None:
+        """The grid that the matchers are to get; None if they stay as they are."""
+        return next((one.target_grid for one in self.layers if one.target_grid and one.changes), None)
 
 
 class Decides(Protocol):
@@ -142,9 +169,9 @@ class Capacity(Protocol):
     """The capacity model, which learns while it is used. Answers are None until it has seen enough.
 
     rate:          publications a second.
-    subscriptions: over all matchers.
-    sizes:         of all layers, as exit points have work for each matcher; `size`, where given, replaces the layer's
-                   own.
+    subscriptions: over all partitions.
+    sizes:         of all layers, with `grid.PARTITIONS`, as exit points have work for each partition; `size`, where
+                   given, replaces the layer's own.
     """
 
     def observe(self, now_s: float, signals: Signals) -> None:
@@ -158,13 +185,26 @@ class Capacity(Protocol):
         ...
 
     def best_size(
-        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], utilization: float, limit: int
+        self,
+        layer: str,
+        rate: float,
+        subscriptions: int,
+        sizes: Mapping[str, int],
+        utilization: float,
+        limit: int,
+        grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Say how many slices hold the utilization (0 to 1) at that rate, of 1 to `limit`."""
+        """Say how many slices hold the utilization (0 to 1) at that rate, of 1 to `limit`; for matchers, of `grids`."""
         ...
 
-    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], size: int) -> bool | None:
-        """Tell whether `size` slices carry more than the layer's present number."""
+    def can_help(
+        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
+    ) -> bool | None:
+        """Return whether the layer carries more at the sizes `grown` than at `sizes`."""
+        ...
+
+    def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
+        """Return the best estimate of a matcher's work. It only compares grids, so it is never None."""
         ...
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:

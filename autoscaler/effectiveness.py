@@ -73,7 +73,10 @@ class Effectiveness:
         """By layer, also those that have ended; `Controller.memory` keeps them over a restart."""
 
     def begin(self, now_s: float, layer: str, targets: Mapping[str, int], scene: Scene) -> None:
-        """Remember a growth that was decided, to judge it when the sizes show that it has happened."""
+        """Remember a growth that was decided, to judge it when the sizes show that it has happened.
+
+        targets: the new sizes, with the number of partitions if the matchers change.
+        """
         self._trials.pop(layer, None)
         size, grown = scene.sizes[layer], targets[layer]
         busy, rate = scene.history.busiest(layer).value, scene.rate

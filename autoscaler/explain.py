@@ -12,7 +12,7 @@ import msgspec
 
 from autoscaler.controller import Controller, Entry
 from autoscaler.decision import Decision, LayerDecision, Stage
-from autoscaler.layer import HAIR
+from autoscaler.grid import HAIR
 
 
 def document(controller: Controller, count: int, timezone: str = "UTC") -> dict[str, Any]:
@@ -66,8 +66,8 @@ def _result(entry: Entry) -> str:
     decision = entry.decision
     if not decision.targets:
         return f"held: {decision.held}" if decision.held else "stays"
-    sizes = {one.layer: one.size for one in decision.layers}
-    text = ", ".join(f"{layer} {sizes[layer]} -> {target}" for layer, target in decision.targets.items())
+    changes = {one.layer: one.change for one in decision.layers}
+    text = ", ".join(changes[layer] for layer in decision.targets)
     operation = "" if entry.operation is None else f" (operation {entry.operation})"
     reason = f": {entry.reason}" if entry.reason else ""
     return f"{text}; {entry.outcome or 'decided'}{operation}{reason}"
@@ -93,8 +93,8 @@ def _seen(decision: Decision) -> str:
 
 
 def _layer(decision: LayerDecision) -> list[str]:
-    arrow = "stays" if decision.target == decision.size else f"-> {decision.target}"
-    lines = [f"  {decision.layer} {decision.size} {arrow}"]
+    grid = "" if decision.grid is None else f" ({decision.grid})"
+    lines = [f"  {decision.change}" if decision.changes else f"  {decision.layer} {decision.size} stays{grid}"]
     estimate = decision.estimate
     if estimate.utilization is not None and estimate.capacity_per_s is not None and estimate.efficiency is not None:
         serial = "" if estimate.karp_flatt is None else f", Karp-Flatt {estimate.karp_flatt:.2f}"
@@ -109,6 +109,8 @@ def _layer(decision: LayerDecision) -> list[str]:
         size = "missing" if proposal.wanted is None else f"{proposal.wanted:.3g}"
         lines.append(f"    proposal   {proposal.trigger}: {size}, {proposal.reason}")
     lines += [f"    {line}" for line in _stages(decision.stages)]
+    if decision.target == decision.size and decision.changes:
+        return lines
     if decision.target <= decision.size:
         lines.append(f"    why not more: {decision.why_not_more}")
     if decision.target >= decision.size:
@@ -127,7 +129,7 @@ def _stages(stages: Sequence[Stage]) -> list[str]:
             passed.clear()
 
     for stage in stages:
-        if stage.name != "triggers" and math.ceil(stage.after - HAIR) == math.ceil(stage.before - HAIR):
+        if stage.name not in ("triggers", "grid") and math.ceil(stage.after - HAIR) == math.ceil(stage.before - HAIR):
             passed.append(stage.name)
             continue
         flush()

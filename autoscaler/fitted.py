@@ -1,16 +1,20 @@
 """Adapts the capacity model to the decider: implements `Capacity` of `decision.py`.
 
 The decider does not know how many notifications a publication causes; the running mean of the past is used.
+Subscription changes are expected to go on as in the last few intervals.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import itertools
+from collections import deque
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from autoscaler.capacity import CapacityModel, Confidence, observation
+from autoscaler.capacity import LEAST_RATE, CapacityModel, Confidence, observation
 from autoscaler.costs import Interest, Load, prior
 from autoscaler.decision import Prediction, Sizing
+from autoscaler.grid import Grid, Work
 from autoscaler.signals import Signals
 from autoscaler.speedup import Figures, Speedups, karp_flatt
 
@@ -23,6 +27,9 @@ OFF_SHARE: Final = 0.3
 
 RECENT: Final = 0.02
 """Weight of one interval in the running mean of notifications for each publication."""
+
+CHANGE_INTERVALS: Final = 10
+"""Intervals in the mean of subscription changes: few, so that the initial subscribing soon stops counting."""
 
 GAIN: Final = 0.01
 """More slices help if they raise the capacity by at least this share."""
@@ -39,22 +46,29 @@ class FittedCapacity:
         self.model = CapacityModel(prior(interest), cores=cores, told=interest is not None)
         self.speedups = Speedups()
         self._notifications: float | None = None
+        self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
         """Learn from one interval; one with a transition or without a rate teaches nothing."""
+        if not signals.transition and (changes := signals.changes_per_s) is not None:
+            self._changes.append(changes)
         seen = observation(signals)
         if seen is None:
             return
-        each = seen.load.notifications_per_publication
-        self._notifications = (
-            each if self._notifications is None else self._notifications + RECENT * (each - self._notifications)
-        )
+        if signals.publications_per_s:
+            each, mean = seen.load.notifications_per_publication, self._notifications
+            self._notifications = each if mean is None else mean + RECENT * (each - mean)
         self.model.observe(seen)
         self.speedups.observe(seen, self.model)
 
     def load(self, rate: float, subscriptions: int) -> Load:
-        """Return the load of so many publications a second, each of which has as many notifications as was seen."""
-        return Load(rate, subscriptions, self._notifications or 0.0)
+        """Return the load of so many publications a second, with the notifications and changes that were seen."""
+        changes = sum(self._changes) / max(len(self._changes), 1)
+        return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
+
+    def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
+        """Return the best estimate of a matcher's work, however unsure the model is."""
+        return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
         """Tell whether a prediction for these sizes at this load is exact enough to be used.
@@ -78,7 +92,7 @@ class FittedCapacity:
         capacity = self.model.capacity(layer, then, load)
         single = self.model.capacity(layer, {**sizes, layer: 1}, load)
         speedup = capacity / single if 0 < single < float("inf") else 1.0
-        woken = self.model.busy(layer, then, load) - self.model.seconds(layer, then, load) * rate
+        woken = self.model.busy(layer, then, load) - self.model.seconds(layer, then, load) * load.publications_per_s
         return Prediction(
             size=size,
             utilization=self.model.utilisation(layer, then, load) + woken,
@@ -89,25 +103,37 @@ class FittedCapacity:
         )
 
     def best_size(
-        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], utilization: float, limit: int
+        self,
+        layer: str,
+        rate: float,
+        subscriptions: int,
+        sizes: Mapping[str, int],
+        utilization: float,
+        limit: int,
+        grids: Sequence[Grid] = (),
     ) -> Sizing | None:
         """Say how many slices hold the utilization at that rate; wake-ups are not counted, as they make room."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
-        need = self.model.need(layer, sizes, load, utilization, limit)
+        if grids:
+            need = self.model.grid_need(grids, load, utilization)
+            steps = [{**sizes, **grid.sizes} for grid in grids]
+        else:
+            need = self.model.need(layer, sizes, load, utilization, limit)
+            steps = [{**sizes, layer: size} for size in range(1, limit + 1)]
         if need.count is not None:
             return Sizing(size=need.count, best=need.count, reason=need.reason)
-        return Sizing(size=None, best=self._useful(layer, sizes, load, limit), reason=need.reason)
+        return Sizing(size=None, best=self._useful(layer, steps, load), reason=need.reason)
 
-    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], size: int) -> bool | None:
-        """Tell whether `size` slices carry more than the layer's present number."""
+    def can_help(
+        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
+    ) -> bool | None:
+        """Return whether the layer carries more at the sizes `grown` than at `sizes`."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
-        now = self.model.capacity(layer, sizes, load)
-        then = self.model.capacity(layer, {**sizes, layer: size}, load)
-        return then > now * (1 + GAIN)
+        return self.model.capacity(layer, grown, load) > self.model.capacity(layer, sizes, load) * (1 + GAIN)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
         """Return what the layer's figures at these sizes rest on, as a sentence."""
@@ -125,12 +151,9 @@ class FittedCapacity:
         """Return speed-up, efficiency and Karp-Flatt e measured at each size that was had."""
         return self.speedups.figures(self.model)
 
-    def _useful(self, layer: str, sizes: Mapping[str, int], load: Load, limit: int) -> int:
-        """Return the least size up to the limit after which one slice more gains next to nothing."""
-        size = 1
-        while size < limit:
-            now = self.model.capacity(layer, {**sizes, layer: size}, load)
-            if self.model.capacity(layer, {**sizes, layer: size + 1}, load) <= now * (1 + GAIN):
-                break
-            size += 1
-        return size
+    def _useful(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
+        """Return the layer's size at the first of these ascending sizes after which the next gains next to nothing."""
+        for sizes, grown in itertools.pairwise(steps):
+            if self.model.capacity(layer, grown, load) <= self.model.capacity(layer, sizes, load) * (1 + GAIN):
+                return sizes[layer]
+        return steps[-1][layer]

@@ -30,31 +30,38 @@ def cost_per_hour(cost: Cost, sizes: Mapping[str, int]) -> float:
 
 
 def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Gated:
-    """Add slice after slice up to `wanted`, and return the size before the first one that a gate refuses.
+    """Go up the layer's ladder to `wanted`, and return the size before the first step that a gate refuses.
 
     free: up to this size growth is not for load, and only budget and price count.
     """
     size = scene.sizes[layer]
-    for step in range(size + 1, wanted + 1):
-        refusal = (None if step <= free else _waste(cost, layer, step, scene)) or _price(cost, layer, step, scene)
+    for step in scene.ladder(layer).between(size + 1, wanted):
+        waste = None if step <= free else _waste(cost, layer, size, step, scene)
+        refusal = waste or _price(cost, layer, step, scene)
         if refusal is not None:
-            return Gated(step - 1, *refusal)
+            return Gated(size, *refusal)
+        size = step
     return Gated(wanted, None, "")
 
 
-def _waste(cost: Cost, layer: str, step: int, scene: Scene) -> tuple[str, str] | None:
-    rate, subscriptions = scene.rate, scene.history.last.subscriptions
-    if rate is not None and subscriptions is not None and (cost.min_efficiency or cost.min_marginal_speedup):
-        before = scene.capacity.predict(layer, step - 1, rate, subscriptions, scene.planned)
-        after = scene.capacity.predict(layer, step, rate, subscriptions, scene.planned)
-        if after is not None and after.efficiency < cost.min_efficiency:
-            text = f"efficiency of {step} predicted {after.efficiency:.2f}, min_efficiency {cost.min_efficiency:g}"
-            return "efficiency", text
-        if after is not None and before is not None and before.speedup > 0:
-            gain = after.speedup / before.speedup - 1
-            if gain < cost.min_marginal_speedup:
-                text = f"{step - 1} -> {step} predicted to gain {gain:.0%}, min_marginal_speedup"
-                return "marginal_speedup", f"{text} {cost.min_marginal_speedup:.0%}"
+def _waste(cost: Cost, layer: str, size: int, step: int, scene: Scene) -> tuple[str, str] | None:
+    after = scene.predict(layer, step) if cost.min_efficiency or cost.min_marginal_speedup else None
+    if after is None:
+        return None
+    efficiency = after.efficiency
+    if grids := scene.ladder(layer).grids:
+        # Partitions that memory needs are no waste, so the smallest allowed grid is the yardstick.
+        smallest = scene.predict(layer, grids[0].size) if grids[0].partitions > 1 else None
+        efficiency /= 1.0 if smallest is None else smallest.efficiency
+    if efficiency < cost.min_efficiency:
+        return "efficiency", f"efficiency of {step} predicted {efficiency:.2f}, min_efficiency {cost.min_efficiency:g}"
+    before = scene.predict(layer, size)
+    if before is not None and before.speedup > 0:
+        gain = (after.speedup / before.speedup - 1) / (step - size)
+        if gain < cost.min_marginal_speedup:
+            each = "" if step == size + 1 else " for each slice"
+            text = f"{size} -> {step} predicted to gain {gain:.0%}{each}, min_marginal_speedup"
+            return "marginal_speedup", f"{text} {cost.min_marginal_speedup:.0%}"
     return None
 
 

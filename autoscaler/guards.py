@@ -9,8 +9,9 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from autoscaler.grid import Grid, Ladder
 from autoscaler.policy import Disruption, Guards
-from autoscaler.signals import NodeSignals
+from autoscaler.signals import LAYERS, NodeSignals
 from autoscaler.triggers import Scene
 from cluster.messages import MATCHER
 
@@ -25,21 +26,20 @@ def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[in
     The change of size adds no backlog itself. Where the capacity model does not know the layer, `wanted` is returned.
     """
     size = scene.sizes[layer]
-    rate, subscriptions = scene.rate, scene.history.last.subscriptions
-    if not guards.catch_up_s or rate is None or subscriptions is None:
+    rate = scene.rate
+    if not guards.catch_up_s or rate is None:
         return wanted, ""
     waiting = scene.history.backlog(layer).value or 0.0
-    for fewer in range(wanted, size):
-        after = scene.capacity.predict(layer, fewer, rate, subscriptions, scene.planned)
+    reason = ""
+    for fewer in scene.ladder(layer).between(wanted, size - 1):
+        after = scene.predict(layer, fewer)
         if after is None:
             return wanted, ""
         spare = after.capacity_per_s - rate
         if spare > 0 and waiting / spare <= guards.catch_up_s:
-            reason = (
-                "" if fewer == wanted else f"{fewer - 1} could not work off a backlog within {guards.catch_up_s:g} s"
-            )
             return fewer, reason
-    return size, f"{size - 1} could not work off a backlog within {guards.catch_up_s:g} s"
+        reason = f"{fewer} could not work off a backlog within {guards.catch_up_s:g} s"
+    return size, reason
 
 
 class Against(NamedTuple):
@@ -57,25 +57,30 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> Against | N
     Slices that share full cores get no more done. All programs on a machine count, clients too. One machine with room
     is enough, as a slice can start on any; a machine without slices counts as free. Where it is not known how busy the
     machines are (only Linux tells), the slices' own time is compared with all cores.
+
+    A new slice is expected to take a whole core, unless the present ones take less while they work, as they do under a
+    processor quota each.
     """
     if not guards.require_placeable:
         return None
     nodes, used = scene.history.nodes(), scene.history.used()
     if nodes:
-        free = sum(_room(one.cores, one.busy or 0.0) for one in nodes)
+        taken = sum(one.slices or 0.0 for one in nodes)
+        each = min(1.0, taken / used) if taken and used else 1.0
+        free = sum(_room(one.cores, one.busy or 0.0, each) for one in nodes)
     elif cores is not None and used is not None:
         free = _room(cores, used)
     else:
         return None
-    started = sum(max(0, decided - scene.sizes[layer]) for layer, decided in scene.decided.items())
+    started = sum(max(0, scene.decided.get(layer, 0) - scene.sizes[layer]) for layer in LAYERS)
     room = max(0, free - started)
     busy = _words(nodes) if nodes else f"slices are busy for {used:.3g} of {cores:g} cores"
     return Against("cores", "cores", f"{busy}, room for {room} more", room)
 
 
-def _room(cores: float, busy: float) -> int:
-    """Return how many slices more a node has room for."""
-    return max(0, math.ceil(CORES_FULL * cores - busy - HAIR))
+def _room(cores: float, busy: float, each: float = 1.0) -> int:
+    """Return how many slices more a node has room for. each: the cores that a fully busy slice takes."""
+    return max(0, math.ceil((CORES_FULL * cores - busy) / each - HAIR))
 
 
 def _words(nodes: Sequence[NodeSignals]) -> str:
@@ -107,6 +112,7 @@ def affordable(
     sizes: Mapping[str, int],
     targets: Mapping[str, int],
     floors: Sequence[Floor] = (),
+    grids: Sequence[Grid] = (),
 ) -> tuple[dict[str, int], dict[str, tuple[str, str]]]:
     """Return the part of the targets that one transition may do, and for each layer that gets less, a word and why.
 
@@ -114,36 +120,36 @@ def affordable(
     another layer then needs.
 
     placeable: how many slices there is room for; None for no limit.
+    grids:     those that the matchers may take.
     """
     moving, room = disruption.max_replicas_moving, placeable
     reached = dict(sizes)
     cut: dict[str, tuple[str, str]] = {}
     for layer, target in targets.items():
-        size, before, least = reached[layer], room, target
+        size, before = reached[layer], room
+        ladder = Ladder(sizes[layer], grids if layer == MATCHER else ())
         while reached[layer] < target:
-            steps = {layer: 1} | _with(layer, reached, targets, floors)
+            by = ladder.up(reached[layer] + 1) - reached[layer]
+            steps = {layer: by} | _with(layer, by, reached, targets, floors)
             count = sum(steps.values())
             if room is not None and count > room:
                 cut[layer] = ("placeable", f"there is room for {before} more, {target - size} are wanted")
                 break
-            if count > moving:
+            # A step of the ladder cannot be divided, so one that is above the whole budget would never be taken.
+            if count > moving and not (by > 1 and moving == disruption.max_replicas_moving):
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
                 break
-            moving -= count
+            moving = max(0, moving - count)
             room = None if room is None else room - count
-            for one, by in steps.items():
-                reached[one] += by
-        if target < size and layer == MATCHER:
-            groups = max(1, int(size * disruption.max_group_share))
-            if size - target > groups:
-                least = size - groups
-                share = f"max_group_share {disruption.max_group_share:g}"
-                cut[layer] = ("disruption", f"{groups} of {size} matchers at once, {share}")
+            for one, more in steps.items():
+                reached[one] += more
         if target < size:
-            if size - least > moving:
-                least = size - moving
+            least = max(target, ladder.up(size - moving))
+            if least == size and moving == disruption.max_replicas_moving:
+                least = ladder.down(size - 1)
+            if least > target:
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
-            moving -= size - least
+            moving = max(0, moving - (size - least))
             reached[layer] = least
     for floor in floors:
         least = min(floor.least(reached), sizes[floor.layer])
@@ -154,10 +160,10 @@ def affordable(
 
 
 def _with(
-    layer: str, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
+    layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
 ) -> dict[str, int]:
-    """Return the slices of other layers that their floors need when this layer gets one more, if targets have them."""
-    then = {**reached, layer: reached[layer] + 1}
+    """Return the slices of other layers that their floors need when this layer grows `by`, if targets have them."""
+    then = {**reached, layer: reached[layer] + by}
     found = {}
     for floor in floors:
         if floor.of == layer:

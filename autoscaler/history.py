@@ -153,12 +153,15 @@ class History:
     def processed(self, layer: str) -> float | None:
         """Return the publications a second that a layer has processed, None if not every slice was heard of.
 
-        Each matcher processes all of them, so there the slowest one counts; the slices of other layers share them.
+        Each partition of the matchers processes all of them, so there the slowest partition counts. Its copies share
+        them, as the slices of other layers do.
         """
-        means, whole = self._means(layer, lambda one: one.publications_per_s)
-        if not whole:
+        means = self._by_slot(layer, lambda one: one.publications_per_s)
+        if not means or len(means) < len(self._slots(layer)):
             return None
-        return min(means) if layer == MATCHER else sum(means)
+        if layer != MATCHER:
+            return sum(means.values())
+        return min(sum(means[one.slot] for one in copies) for copies in self.last.partitions)
 
     def backlog(self, layer: str, metric: str = "lane_backlog") -> Seen:
         """Return what waits for the whole layer, averaged over the look-back period; messages or bytes."""
@@ -169,7 +172,10 @@ class History:
         return Seen(sum(means) if means else None, whole)
 
     def sum_of(self, layer: str, value: Callable[[SliceSignals], float | None]) -> Seen:
-        """Return the sum over the layer's slices of a value that changes slowly; the newest known one of each."""
+        """Return the sum over the layer's slices of a value that changes slowly; the newest known one of each.
+
+        The copies of a partition hold the same subscriptions, so only the greatest of their values counts.
+        """
         slots = self._slots(layer)
         newest: dict[int, float] = {}
         for interval in self._recent():
@@ -177,7 +183,11 @@ class History:
                 found = value(one)
                 if found is not None and slot in slots:
                     newest[slot] = found
-        return Seen(sum(newest.values()) if newest else None, bool(slots) and len(newest) == len(slots))
+        if not newest:
+            return Seen(None, False)
+        groups = [[one.slot for one in copies] for copies in self.last.partitions] if layer == MATCHER else None
+        known = [[newest[slot] for slot in group if slot in newest] for group in groups or [[slot] for slot in slots]]
+        return Seen(sum(max(values, default=0) for values in known), len(newest) == len(slots))
 
     def match_windows(self, layer: str, count: int, least_s: float, most_s: float) -> tuple[dict[int, Spread], bool]:
         """Return per slot the match times of its last `count` publications, and whether all slots have some.
@@ -217,16 +227,22 @@ class History:
     def _means(
         self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
     ) -> tuple[list[float], bool]:
+        """Return the means of `_by_slot`, and whether every slice has one."""
+        means = self._by_slot(layer, value, count)
+        return list(means.values()), bool(means) and len(means) == len(self._slots(layer))
+
+    def _by_slot(
+        self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
+    ) -> dict[int, float]:
         """Return each slice's mean over the look-back period, or the `count` newest intervals of it."""
         recent = [interval.slices.get(layer, {}) for interval in self._recent()[:count]]
-        means: list[float] = []
-        slots = self._slots(layer)
-        for slot in slots:
+        means: dict[int, float] = {}
+        for slot in self._slots(layer):
             row = [None if (one := slices.get(slot)) is None else value(one) for slices in recent]
             known = [one for one in row if one is not None]
             if any(one is not None for one in row[:FRESH]) and 2 * len(known) >= len(row):
-                means.append(sum(known) / len(known))
-        return means, bool(slots) and len(means) == len(slots)
+                means[slot] = sum(known) / len(known)
+        return means
 
 
 def _mean(values: Iterable[float | None]) -> float | None:

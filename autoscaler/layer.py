@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-import math
-
 import msgspec
 
 from autoscaler.decision import LayerDecision, Proposal, Stage
 from autoscaler.gates import gate
+from autoscaler.grid import HAIR, Ladder
 from autoscaler.guards import Against, caught_up
-from autoscaler.policy import ConnectionCount, LayerPolicy, MemoryUse, Ratio, ScalingPolicy, Slo, Utilization
+from autoscaler.policy import (
+    ConnectionCount,
+    LayerPolicy,
+    MatcherPolicy,
+    MemoryUse,
+    Ratio,
+    ScalingPolicy,
+    Slo,
+    Utilization,
+)
 from autoscaler.rates import Delay, Peaks, Rates, Rise, Stabilization
 from autoscaler.triggers import Scene, busy_in, for_newcomers, propose
 from cluster.messages import CONNECTION_POINT
@@ -20,7 +28,6 @@ DEPENDENT = (Ratio, Utilization)
 """Triggers whose proposal depends on the sizes of other layers."""
 STEPS = ("slo ", "split_merge")
 """Triggers that propose one slice more or fewer; the tolerance does not apply to them."""
-HAIR = 1e-6
 MISSING = "no trigger has its signals; never fewer while signals are missing"
 
 
@@ -35,6 +42,9 @@ class LayerMachine:
         self._delay = Delay(policy)
         self._rates = Rates(policy)
         self._misses = 0
+        self._least = policy.min_replicas
+        if isinstance(policy, MatcherPolicy):
+            self._least = max(self._least, policy.min_partitions * policy.min_copies)
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
         """The size that the last decision would have had without windows, delays and rates."""
@@ -76,7 +86,10 @@ class LayerMachine:
             ),
             default=0.0,
         )
-        way = _Way(size)
+        ladder = scene.ladder(self._layer)
+        most = ladder.down(policy.max_replicas)
+        least = min(ladder.up(self._least), most)
+        way = _Way(ladder)
         self._largest(way, proposals, missing, held)
         if scheduled is not None:
             floor = max(floor, float(scheduled))
@@ -84,20 +97,22 @@ class LayerMachine:
         self._gate(way, scene, floor, slo, against)
         self._tolerate(way, floor)
         self._factor(way)
-        self.wanted = min(max(way.whole, policy.min_replicas), policy.max_replicas)
+        self.wanted = min(max(way.whole, least), most)
         wanted = self._stabilization.apply(now_s, size, way.whole)
         way.step("stabilisation", wanted, self._windows(now_s))
         wanted, left_s = self._delay.apply(now_s, size, way.whole)
         way.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
-        wanted = self._rates.apply(now_s, size, way.whole)
+        wanted = ladder.away(self._rates.apply(now_s, size, way.whole))
         way.step("rate", wanted, "changes within the periods of behavior")
         self._together(way, scene, against)
-        wanted = min(max(way.whole, policy.min_replicas), policy.max_replicas)
+        wanted = min(max(way.whole, least), most)
         reason = f"min_replicas {policy.min_replicas}, max_replicas {policy.max_replicas}"
         if held and wanted < size:
             wanted, reason = size, f"{reason}; never fewer while signals are missing"
-        way.step("limits", wanted, reason)
-        more, less = way.why_not(proposals, policy.min_replicas)
+        if most > policy.max_replicas:
+            reason = f"{reason}; max_group_share allows no fewer than {most} at once"
+        way.step("limits", wanted, reason, "disruption" if most > policy.max_replicas else None)
+        more, less = way.why_not(proposals, self._least)
         return LayerDecision(
             layer=self._layer,
             size=size,
@@ -172,24 +187,24 @@ class LayerMachine:
         way.step("forecast", wanted, reason)
 
     def _gate(self, way: _Way, scene: Scene, floor: float, slo: float, against: Against | None) -> None:
-        wanted, size = _up(way.wanted), way.size
+        wanted, size, ladder = way.whole, way.size, way.ladder
         if wanted > size and against is not None:
-            kept = min(wanted, max(size + against.room, _up(floor)))
+            kept = min(wanted, max(ladder.down(size + against.room), ladder.up(floor)))
             if kept < wanted:
                 way.step(against.stage, float(kept), against.reason, against.word)
                 wanted = kept
         if wanted > size:
             most = min(wanted, max(size, self._policy.max_replicas))  # what is beyond ends at the limits anyhow
-            gated = gate(self._whole.cost, self._layer, most, scene, free=_up(floor))
+            gated = gate(self._whole.cost, self._layer, most, scene, free=ladder.up(floor))
             kept, reason = gated.size, gated.reason
-            if self._whole.cost.on_conflict == "slo" and kept < min(wanted, _up(slo)):
-                kept = min(wanted, _up(slo))
+            if self._whole.cost.on_conflict == "slo" and kept < min(wanted, ladder.up(slo)):
+                kept = min(wanted, ladder.up(slo))
                 reason = f"{reason}; the SLO goes before (on_conflict: slo)"
             if gated.word is not None:
                 way.step("gates", float(kept), reason, gated.word if kept < wanted else None)
                 return
         elif wanted < size:
-            least = max(wanted, min(self._policy.min_replicas, size))  # what is below ends at the limits anyhow
+            least = max(wanted, min(ladder.up(self._least), size))  # what is below ends at the limits anyhow
             kept, reason = caught_up(self._whole.guards, self._layer, least, scene)
             if kept > least:
                 way.step("gates", float(kept), reason, "catch_up")
@@ -201,7 +216,7 @@ class LayerMachine:
         ratio = way.wanted / way.size - 1
         reason = f"up {tolerance.up:.0%}, down {tolerance.down:.0%}"
         if ratio and not way.exact and -tolerance.down - HAIR <= ratio <= tolerance.up + HAIR:
-            way.step("tolerance", max(float(way.size), float(_up(floor))), reason)
+            way.step("tolerance", float(max(way.size, way.ladder.up(floor))), reason)
         else:
             way.step("tolerance", way.wanted, reason)
 
@@ -215,13 +230,13 @@ class LayerMachine:
         then = scene.next
         for kinds in (DEPENDENT, (Ratio,)):  # floors alone as well: they count while growth for load has to wait
             need, reason = self._needed(kinds, then, against)
-            whole = _up(need)
+            whole = way.ladder.up(need)
             if whole > max(way.whole, way.size) and need > self._needed(kinds, scene.alone, against)[0] + HAIR:
                 gated = gate(self._whole.cost, self._layer, whole, then, free=whole)
                 way.step("together", float(max(gated.size, way.whole)), gated.reason or f"with the others: {reason}")
                 return
         need, reason = self._needed(DEPENDENT, then, against)
-        least = min(_up(need), way.size)
+        least = min(way.ladder.up(need), way.size)
         if way.whole < least:
             way.step("together", float(least), f"not before the others: {reason}")
 
@@ -232,18 +247,18 @@ class LayerMachine:
             if isinstance(trigger, kinds):
                 one = propose(trigger, self._layer, self._policy, scene)
                 if isinstance(trigger, Utilization) and against is not None and one.wanted is not None:
-                    most = scene.sizes[self._layer] + against.room
+                    most = scene.ladder(self._layer).down(scene.sizes[self._layer] + against.room)
                     one = msgspec.structs.replace(one, wanted=min(one.wanted, float(most)))
                 found.append(one)
         best = _best(tuple(found))
         return (0.0, "") if best is None or best.wanted is None else (best.wanted, f"{best.trigger}: {best.reason}")
 
     def _factor(self, way: _Way) -> None:
-        goal, size = _up(way.wanted), way.size
+        goal, size = way.whole, way.size
         factor = self._policy.upscaling_factor if goal > size else self._policy.downscaling_factor
-        wanted = _up(size + factor * (goal - size))
+        wanted = way.ladder.up(size + factor * (goal - size))
         if goal < size and wanted >= size:
-            wanted = size - 1  # or it would never get there
+            wanted = way.ladder.down(size - 1)  # or it would never get there
         way.step(
             "factor",
             float(wanted),
@@ -254,22 +269,23 @@ class LayerMachine:
 class _Way:
     """The size as it goes through the stages."""
 
-    def __init__(self, size: int) -> None:
-        self.size = size
-        self.wanted = float(size)
+    def __init__(self, ladder: Ladder) -> None:
+        self.ladder = ladder
+        self.size = ladder.size
+        self.wanted = float(ladder.size)
         self.exact = False
         """One slice more or fewer is meant, so the tolerance does not apply."""
         self.stages: list[Stage] = []
 
     @property
     def whole(self) -> int:
-        """`wanted`, rounded up."""
-        return _up(self.wanted)
+        """`wanted`, rounded up to a size that the layer may take."""
+        return self.ladder.up(self.wanted)
 
     def step(self, name: str, after: float, reason: str, blocked: str | None = None) -> None:
         """Record the size after a stage."""
         before = self.wanted
-        if blocked is None and self.stages and _held_back(before, after, self.size):
+        if blocked is None and self.stages and _held_back(before, after, self.ladder):
             blocked = name
         self.stages.append(Stage(name=name, before=before, after=after, reason=reason, blocked=blocked))
         self.wanted = after
@@ -279,7 +295,7 @@ class _Way:
         final = self.wanted
         more = less = ""
         for one in self.stages:  # the last stage that lowered it, or raised it, is the one that counts
-            before, after = _up(one.before), _up(one.after)
+            before, after = self.ladder.up(one.before), self.ladder.up(one.after)
             if after < before and before > final:
                 more = f"{one.name}: {one.reason}"
             if after > before and before < final and one.name != "triggers":
@@ -288,6 +304,8 @@ class _Way:
         asks = MISSING if best is None else f"{best.trigger} asks for no more: {best.reason}"
         if not less and final <= least and best is not None and (best.wanted or 0.0) < final:
             less = f"limits: min_replicas {least}"
+        elif not less and best is not None and best.wanted is not None and best.wanted <= final - 1:
+            less = f"grid: no smaller one is allowed and efficient; {best.trigger} asks for {best.wanted:.3g}"
         holds = MISSING if best is None else f"{best.trigger} asks for it: {best.reason}"
         return more or asks, less or holds
 
@@ -296,11 +314,6 @@ def _best(proposals: tuple[Proposal, ...]) -> Proposal | None:
     return max((one for one in proposals if one.wanted is not None), key=lambda one: one.wanted or 0.0, default=None)
 
 
-def _held_back(before: float, after: float, size: int) -> bool:
+def _held_back(before: float, after: float, ladder: Ladder) -> bool:
     """Tell whether a stage made a change smaller, or prevented it."""
-    return abs(_up(after) - size) < abs(_up(before) - size)
-
-
-def _up(wanted: float) -> int:
-    """Round up, but not for a difference that comes from rounding errors."""
-    return math.ceil(wanted - HAIR)
+    return abs(ladder.up(after) - ladder.size) < abs(ladder.up(before) - ladder.size)

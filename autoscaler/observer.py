@@ -14,6 +14,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
+
 from autoscaler.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
 from cluster.metrics.aggregates import TAKEN, backlogs, rate
@@ -111,27 +113,20 @@ class Observer:
 
     def _slices(self, observed: Observed, now_ms: int) -> tuple[SliceSignals, ...]:
         backlog = backlogs({peer: (None, known.report) for peer, known in self._known.items()})
+        partitions = {Peer(MATCHER, slot): index for index, slots in enumerate(observed.partitions) for slot in slots}
         slices = []
         for peer in sorted(observed.slices, key=lambda peer: (LAYERS.index(peer.layer), peer.slot)):
             known = self._known.get(peer)
             if known is None or now_ms - known.seen_ms > STALE * self._interval_ms:
-                slices.append(SliceSignals(layer=peer.layer, slot=peer.slot))
+                slices.append(SliceSignals(layer=peer.layer, slot=peer.slot, partition=partitions.get(peer)))
                 continue
             messages, size = backlog.get(peer, (0, 0))
-            measured = known.signals
             slices.append(
-                SliceSignals(
-                    layer=peer.layer,
-                    slot=peer.slot,
-                    useful_share=measured.useful_share,
+                msgspec.structs.replace(
+                    known.signals,
                     backlog_messages=round(messages * _publications_each(peer.layer, known.report.counters)),
                     backlog_bytes=size,
-                    match_ms=measured.match_ms,
-                    publications_per_s=measured.publications_per_s,
-                    notifications_per_s=measured.notifications_per_s,
-                    subscriptions=measured.subscriptions,
-                    connections=measured.connections,
-                    rss_bytes=measured.rss_bytes,
+                    partition=partitions.get(peer),
                 )
             )
         return tuple(slices)
@@ -181,6 +176,7 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
         publications_per_s=rate((earlier, report), *TAKEN[peer.layer]),
         notifications_per_s=None if notifications is None else rate((earlier, report), notifications),
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
+        changes_per_s=rate((earlier, report), "changes") if peer.layer == MATCHER else None,
         connections=counters.get("connections"),
         rss_bytes=counters.get("resident_bytes") or None,
     )

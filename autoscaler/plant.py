@@ -17,7 +17,10 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from autoscaler.signals import DELAY_BOUNDS_MS, LAYERS, Histogram
+from autoscaler.costs import Load
+from autoscaler.grid import grid_of
+from autoscaler.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, SliceSignals
+from cluster.messages import MATCHER
 
 NEARLY_ALL: Final = 0.999
 """The highest utilisation in the formula for waiting times; publications beyond it wait as a backlog."""
@@ -67,7 +70,7 @@ class Passed:
 
 @dataclass
 class Resizing:
-    """The sizes, and the change of them that is under way."""
+    """The sizes, with the number of partitions (`grid.PARTITIONS`), and the change of them that is under way."""
 
     sizes: dict[str, int]
     epoch: int = 1
@@ -75,6 +78,11 @@ class Resizing:
     began_s: float = 0.0
     ends_s: float = -math.inf
     placement_s: float | None = None
+
+    @property
+    def slices(self) -> dict[str, int]:
+        """The sizes of the layers alone."""
+        return {layer: self.sizes[layer] for layer in LAYERS}
 
     @property
     def running(self) -> bool:
@@ -99,6 +107,26 @@ class Resizing:
         self.placement_s = self.ends_s - self.began_s
         self.targets = {}
         return True
+
+
+def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> SliceSignals:
+    """Return a slice with its even share of a load; the caller adds how busy it is."""
+    if layer != MATCHER:
+        return SliceSignals(layer=layer, slot=slot, publications_per_s=load.publications_per_s / sizes[layer])
+    grid = grid_of(sizes)
+    return SliceSignals(
+        layer=layer,
+        slot=slot,
+        partition=slot % grid.partitions,
+        publications_per_s=load.publications_per_s / grid.copies,
+        subscriptions=round(load.subscriptions / grid.partitions),
+        changes_per_s=load.changes_per_s / grid.partitions,
+    )
+
+
+def silenced(one: SliceSignals) -> SliceSignals:
+    """Return what is known of a slice that does not report."""
+    return SliceSignals(layer=one.layer, slot=one.slot, partition=one.partition)
 
 
 def delays(utilisations: Sequence[float], wait_s: tuple[float, float], count: int) -> Histogram:

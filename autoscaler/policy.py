@@ -13,6 +13,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from autoscaler.costs import Interest
+from autoscaler.grid import Bounds
 from cluster.config import Settings, Strategy
 
 Share = Annotated[float, Meta(gt=0, le=1)]
@@ -132,7 +133,8 @@ class Queue(Settings, frozen=True, tag_field="type", tag="queue"):
 
 class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
     """CUPUS (D4.5.1, 4.2): one more when a matcher's least time of the last `window_n` publications, over no less than
-    `min_window_s`, is above split_above_ms; one fewer when the greatest of every matcher is below merge_below_ms.
+    `min_window_s`, is above split_above_ms; one fewer when the greatest of every matcher is below merge_below_ms. It
+    adds and removes partitions, as a copy takes as long for a publication as the original.
 
     max_window_s: a window that has grown so old counts with the publications that it has, so that an idle cluster
                   shrinks as well.
@@ -146,7 +148,10 @@ class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
 
 
 class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
-    """Subscriptions of a matcher, or any slice's resident bytes: ceil(sum / target_per_replica)."""
+    """Subscriptions of a matcher, or any slice's resident bytes: ceil(sum / target_per_replica).
+
+    For matchers the sum counts one copy of each partition, and the result is the least number of partitions.
+    """
 
     target_per_replica: Annotated[float, Meta(gt=0)]
     metric: Literal["subscriptions", "rss_bytes"] = "subscriptions"
@@ -161,7 +166,7 @@ class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"
 
 
 class Ratio(Settings, frozen=True, tag_field="type", tag="ratio"):
-    """A floor: one slice for every `one_per` of another layer."""
+    """A floor: one slice for every `one_per` of another layer. Every copy of a matcher counts."""
 
     of: LayerName
     one_per: Annotated[float, Meta(gt=0)]
@@ -240,12 +245,30 @@ class LayerPolicy(Settings, frozen=True):
     behavior: Behavior = Behavior()
 
 
+class MatcherPolicy(LayerPolicy, frozen=True):
+    """How the matchers scale. Replicas are processes: partitions times copies.
+
+    min_partitions: the least partitions; the triggers memory and split_merge, and subscription changes, may add more.
+    min_copies:     the least copies of each partition; with 2, traffic continues on a copy when a matcher dies.
+    max_copies:     the most copies of each partition; with 1, the layer grows by partitions alone.
+    """
+
+    min_partitions: Replicas = 1
+    min_copies: Replicas = 1
+    max_copies: Replicas = 2047
+
+    @property
+    def bounds(self) -> Bounds:
+        """The grids that it allows."""
+        return Bounds(self.min_replicas, self.max_replicas, self.min_partitions, self.min_copies, self.max_copies)
+
+
 class LayerPolicies(Settings, frozen=True):
     """Layers that are not named are not scaled."""
 
     connection_point: LayerPolicy | None = None
     access_point: LayerPolicy | None = None
-    matcher: LayerPolicy | None = None
+    matcher: MatcherPolicy | None = None
     exit_point: LayerPolicy | None = None
 
     def of(self, layer: str) -> LayerPolicy | None:
@@ -295,7 +318,7 @@ class CapacityPolicy(Settings, frozen=True):
 
     interest: the summary that `kittiwake analyse interest` writes: a file, relative to the policy's own, or its values.
               What was read of a file takes its place (`load_policy`), so that a policy goes to another node as a whole.
-              None: figures measured by `bench.pipeline`.
+              None: the costs that `bench.sweep` measured.
     """
 
     interest: str | Interest | None = None
@@ -308,8 +331,9 @@ class CapacityPolicy(Settings, frozen=True):
 
 
 class Disruption(Settings, frozen=True):
-    """max_replicas_moving: slices that one transition may start and stop, over all layers.
-    max_group_share: share of the key groups that it may move by shrinking the matchers; at least one step is allowed.
+    """max_replicas_moving: slices that one transition may start and stop, over all layers; one copy of every
+                         partition is allowed even if that is more.
+    max_group_share: share of the key groups that it may move by removing partitions; at least one step is allowed.
     """
 
     max_replicas_moving: Amount = 2047

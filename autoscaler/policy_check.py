@@ -10,6 +10,7 @@ from autoscaler.periods import period_of
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
+    MatcherPolicy,
     MemoryUse,
     Ratio,
     ScalingPolicy,
@@ -76,6 +77,8 @@ def _layer(policy: ScalingPolicy, layer: str, one: LayerPolicy) -> Found:
     path: Path = ("layers", layer)
     if one.min_replicas > one.max_replicas:
         yield (*path, "min_replicas"), f"{one.min_replicas} is above max_replicas ({one.max_replicas})"
+    elif isinstance(one, MatcherPolicy):
+        yield from _grid(one)
     initial = one.initial_replicas
     if initial is not None and not one.min_replicas <= initial <= one.max_replicas:
         allowed = f"min_replicas to max_replicas ({one.min_replicas} to {one.max_replicas})"
@@ -89,6 +92,18 @@ def _layer(policy: ScalingPolicy, layer: str, one: LayerPolicy) -> Found:
             yield (*path, "triggers", place), f"a second {kind.__struct_config__.tag}; one is allowed"
     if all(isinstance(trigger, Slo) for trigger in one.triggers) and one.max_replicas > one.min_replicas:
         yield (*path, "triggers"), "an slo trigger alone never scales in; add another, such as utilization"
+
+
+def _grid(one: MatcherPolicy) -> Found:
+    path: Path = ("layers", MATCHER)
+    if one.min_copies > one.max_copies:
+        yield (*path, "min_copies"), f"{one.min_copies} is above max_copies ({one.max_copies})"
+    elif not one.bounds.allow_any():
+        yield (
+            (*path, "max_replicas"),
+            f"no grid of {one.min_replicas} to {one.max_replicas} processes has at least {one.min_partitions} "
+            f"partitions (min_partitions) of {one.min_copies} copies (min_copies)",
+        )
 
 
 def _trigger(policy: ScalingPolicy, layer: str, trigger: Trigger) -> Iterator[tuple[str, str]]:

@@ -14,7 +14,7 @@ of the cluster's row:
 
 of a slice's row:
     publications_per_s, notifications_per_s, useful_share, backlog_messages, backlog_bytes, match_count, match_min_ms,
-    match_max_ms, match_mean_ms, subscriptions, connections, rss_bytes           as `SliceSignals` has them
+    match_max_ms, match_mean_ms, subscriptions, connections, rss_bytes, partition, changes_per_s   as in `SliceSignals`
 
 The schema's metadata has `kittiwake.recording` (VERSION) and `kittiwake.delay_bounds_ms` (JSON). A reader refuses
 another version and other bounds, and passes over columns that it does not know. `actors/recording.py` has the files.
@@ -65,13 +65,15 @@ SCHEMA: Final = pa.schema(
         ("subscriptions", pa.int64()),
         ("connections", pa.int64()),
         ("rss_bytes", pa.int64()),
+        ("partition", pa.int32()),
+        ("changes_per_s", pa.float64()),
     ],
     metadata={"kittiwake.recording": VERSION, "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
 
 _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
-LATER: Final = ("cores", *(f"node_{name}" for name in _OF_NODE))
+LATER: Final = ("cores", "partition", "changes_per_s", *(f"node_{name}" for name in _OF_NODE))
 """Columns that some recordings of this version lack."""
 
 _OF_SLICE: Final = (
@@ -83,6 +85,8 @@ _OF_SLICE: Final = (
     "subscriptions",
     "connections",
     "rss_bytes",
+    "partition",
+    "changes_per_s",
 )
 
 Row = dict[str, Any]
@@ -200,7 +204,7 @@ def _slice(row: Row, name: str, at_s: float) -> SliceSignals:
         if None in times:
             raise RecordingError(f"{name}: at {at_s} {row['layer']} {row['slot']} has not all of its match times")
         match = Spread(row["match_count"], *times)
-    values = {field: row[field] for field in _OF_SLICE}
+    values = {field: row.get(field) for field in _OF_SLICE}
     return SliceSignals(layer=row["layer"], slot=row["slot"], match_ms=match, **values)
 
 

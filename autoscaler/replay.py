@@ -31,11 +31,12 @@ from autoscaler.decider import Decider
 from autoscaler.decision import Forecast
 from autoscaler.fitted import FittedCapacity
 from autoscaler.forecast import PolicyForecast
-from autoscaler.plant import WORK_MS, Passed, Queues, Resizing, delays, later, spread_over
+from autoscaler.grid import grid_of
+from autoscaler.plant import WORK_MS, Passed, Queues, Resizing, delays, later, silenced, slice_of, spread_over
 from autoscaler.policy import ScalingPolicy
 from autoscaler.scorecard import Scorecard
 from autoscaler.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, quantile
-from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER
+from cluster.messages import CONNECTION_POINT, EXIT_POINT
 
 OPERATION_S: Final = 5.0
 """How long an operation takes where the recording has none."""
@@ -119,7 +120,7 @@ def fit(intervals: Intervals) -> Fit | None:
     last: Signals | None = None
     for at_s, signals in intervals:
         if not count:
-            first_s, sizes = at_s, dict(signals.sizes)
+            first_s, sizes = at_s, signals.shape
         count, last_s, last = count + 1, at_s, signals if signals.publications_per_s else last
         capacity.observe(at_s, signals)
         if signals.placement_s is not None:
@@ -132,7 +133,7 @@ def fit(intervals: Intervals) -> Fit | None:
     error, words = math.inf, "nothing was learned: no interval has a rate, subscriptions and useful shares"
     if last is not None:
         load = capacity.load(last.publications_per_s or 1.0, last.subscriptions or 0)
-        found = [capacity.model.confidence(layer, last.sizes, load) for layer in LAYERS if capacity.model.seen(layer)]
+        found = [capacity.model.confidence(layer, last.shape, load) for layer in LAYERS if capacity.model.seen(layer)]
         if found:
             worst = max(found, key=lambda one: one.error)
             error, words = worst.error, worst.words
@@ -156,7 +157,7 @@ def recorded(intervals: Intervals, plant: Fit, yardstick: ScalingPolicy) -> Repl
     run = ReplayResult("as recorded", Scorecard(yardstick), Trace("as recorded"))
     stride = -(-plant.intervals // POINTS)
     for place, (at_s, signals) in enumerate(intervals):
-        run.card.add(at_s, signals.interval_s, signals.sizes, signals.delay, signals.subscribe_ack)
+        run.card.add(at_s, signals.interval_s, signals.shape, signals.delay, signals.subscribe_ack)
         run.measured_s += signals.interval_s
         if place % stride == 0:
             run.trace.points.append(_point(at_s, signals, False))
@@ -187,11 +188,11 @@ def replay(
         if cluster.ended:
             controller.ended("done")
         for request in controller.tick(at_s, shown):
-            if cluster.resizing.begin(at_s, request.sizes, plant.operation_s):
+            if cluster.resizing.begin(at_s, request.shape, plant.operation_s):
                 controller.accepted(cluster.resizing.epoch)
             else:
                 controller.refused("another operation is under way")
-        run.card.add(at_s, signals.interval_s, shown.sizes, shown.delay, shown.subscribe_ack)
+        run.card.add(at_s, signals.interval_s, shown.shape, shown.delay, shown.subscribe_ack)
         if predicted:
             run.predicted_s += signals.interval_s
             run.waited_s += signals.interval_s * (cluster.wait_s >= WAIT_S)
@@ -231,7 +232,7 @@ class _Cluster:
             self._subscriptions = signals.subscriptions
         self._learn(signals)
         idle = all(waiting < 1 for waiting in self._queues.waiting.values())
-        if self.resizing.sizes == signals.sizes and idle and not running and not signals.transition:
+        if self.resizing.sizes == signals.shape and idle and not running and not signals.transition:
             self._queues = Queues()
             return msgspec.structs.replace(signals, epoch=self.resizing.epoch), False
         return self._predict(signals, running), True
@@ -239,7 +240,7 @@ class _Cluster:
     def _load(self, signals: Signals) -> Load:
         rate = signals.publications_per_s or 0.0
         notifications = signals.notifications_per_s or 0.0
-        return Load(rate, self._subscriptions, notifications / rate if rate else 0.0)
+        return Load(rate, self._subscriptions, notifications / rate if rate else 0.0, signals.changes_per_s or 0.0)
 
     def _learn(self, signals: Signals) -> None:
         """Remember the model's error, and the delays if the cluster had time to spare."""
@@ -252,11 +253,11 @@ class _Cluster:
             if len(known) < signals.sizes[layer]:
                 continue
             busiest[layer] = max(known)
-            mean, expected = sum(known) / len(known), self._model.busy(layer, signals.sizes, load)
+            mean, expected = sum(known) / len(known), self._model.busy(layer, signals.shape, load)
             if max(known) < SATURATED and expected > 0:
                 self._off[layer] = min(max(mean / expected, OFF[0]), OFF[1])
         if len(busiest) == len(LAYERS) and max(busiest.values()) <= SPARE:
-            self._spare_uses = {layer: self._model.utilisation(layer, signals.sizes, load) for layer in LAYERS}
+            self._spare_uses = {layer: self._model.utilisation(layer, signals.shape, load) for layer in LAYERS}
             for name, counts in (("delay", signals.delay), ("subscribe_ack", signals.subscribe_ack)):
                 if counts is not None and any(counts):
                     self._healthy[name] = counts
@@ -273,7 +274,7 @@ class _Cluster:
         return Signals(
             interval_s=seconds,
             epoch=self.resizing.epoch,
-            sizes=sizes,
+            sizes=self.resizing.slices,
             transition=running,
             placeable=None if signals.placeable is None else self._room(signals),
             cores=signals.cores,
@@ -288,12 +289,12 @@ class _Cluster:
 
     def _room(self, signals: Signals) -> int:
         """Return how many slices there is room for: the recorded room, and what the recorded cluster has more of."""
-        more = sum(signals.sizes.values()) - sum(self.resizing.sizes.values())
+        more = sum(signals.sizes.values()) - sum(self.resizing.slices.values())
         return max(0, (signals.placeable or 0) + more)
 
     def _slices(self, layer: str, signals: Signals, load: Load, rate: float) -> list[SliceSignals]:
         sizes, before = self.resizing.sizes, signals.of(layer)
-        count, then = sizes[layer], load._replace(publications_per_s=rate)
+        count, then = sizes[layer], load.at(rate)
         silent = sum(1 for one in before if one.useful_share is None)
         silent = count if before and silent == len(before) else min(silent, count - 1)
         work = self._model.seconds(layer, sizes, then) * rate
@@ -302,33 +303,33 @@ class _Cluster:
         mean = min(mean, max(work * self._off[layer], 0.9))
         busiest = mean * self._model.skew(layer, count)
         others = mean if count == 1 else max(0.0, (mean * count - busiest) / (count - 1))
-        ratio = self._slower(layer, signals, load)
+        ratio = self._slower(signals, load)
         found = []
         for slot in range(count):
+            one = slice_of(layer, slot, sizes, then)
             if slot >= count - silent:
-                found.append(SliceSignals(layer=layer, slot=slot))
+                found.append(silenced(one))
                 continue
             waiting = self._queues.waiting[layer] / count
             found.append(
-                SliceSignals(
-                    layer=layer,
-                    slot=slot,
+                msgspec.structs.replace(
+                    one,
                     useful_share=min(1.0, busiest if slot == 0 else others),
                     backlog_messages=round(waiting),
                     backlog_bytes=round(waiting * _bytes(before)),
                     match_ms=_together(before, ratio),
-                    publications_per_s=rate if layer == MATCHER else rate / count,
-                    subscriptions=self._subscriptions // count if layer == MATCHER else None,
                     connections=_shared(before, "connections", count),
                     rss_bytes=_shared(before, "rss_bytes", len(before) or 1),
                 )
             )
         return found
 
-    def _slower(self, layer: str, signals: Signals, load: Load) -> float:
-        """Return a publication's work at these sizes / at the recorded ones."""
-        recorded = self._model.seconds(layer, signals.sizes, load)
-        return self._model.seconds(layer, self.resizing.sizes, load) / recorded if recorded > 0 else 1.0
+    def _slower(self, signals: Signals, load: Load) -> float:
+        """Return a matcher's time for a publication with these partitions / with the recorded ones."""
+        recorded, now = (
+            self._model.work(grid_of(one).partitions, load) for one in (signals.shape, self.resizing.sizes)
+        )
+        return now.matching / recorded.matching if recorded.matching > 0 else 1.0
 
     def _delays(
         self, name: str, counts: Histogram | None, uses: dict[str, float], passed: Passed, values: int | None

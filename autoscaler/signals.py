@@ -11,11 +11,12 @@ several intervals or slices add by element, and the counts' sum is how many valu
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
+from autoscaler.grid import PARTITIONS
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 LAYERS: Final = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
@@ -57,6 +58,9 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     publications_per_s:   publications that it has processed.
     notifications_per_s:  of an exit point, released to connection points; of a connection point, sent to clients.
     subscriptions:        of a matcher, those that it holds.
+    partition:            of a matcher, the index of its partition; None while it is being filled. If no matcher
+                          has one, as in older recordings, each is a partition of its own.
+    changes_per_s:        of a matcher, subscriptions opened, updated or closed.
     connections:          of a connection point, clients connected.
     rss_bytes:            resident memory of its process.
     """
@@ -72,6 +76,8 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     subscriptions: int | None = None
     connections: int | None = None
     rss_bytes: int | None = None
+    partition: int | None = None
+    changes_per_s: float | None = None
 
 
 class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,7 +101,7 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
 
     interval_s:           how long the interval was.
     epoch:                the view's number at its end.
-    sizes:                slices of each layer in that view, for all LAYERS.
+    sizes:                slices of each layer in that view, for all LAYERS; of matchers, partitions times copies.
     transition:           an operation (scale, replace, recovery) was running at any time of the interval.
     placeable:            how many more slices could be placed now, by what Ray has free; None if not known, and where
                           nothing is reserved for a role (then nothing limits it).
@@ -129,11 +135,34 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(one for one in self.slices if one.layer == layer)
 
     @property
+    def partitions(self) -> list[list[SliceSignals]]:
+        """The copies of each partition of the matcher layer."""
+        matchers = self.of(MATCHER)
+        found: dict[int, list[SliceSignals]] = {}
+        for one in matchers:
+            if one.partition is not None:
+                found.setdefault(one.partition, []).append(one)
+        return list(found.values()) or [[one] for one in matchers]
+
+    @property
+    def shape(self) -> dict[str, int]:
+        """The sizes, with the number of partitions."""
+        return {**self.sizes, PARTITIONS: len(self.partitions) or self.sizes[MATCHER]}
+
+    @property
     def subscriptions(self) -> int | None:
-        """All subscriptions that the matchers hold, None if one of the matchers did not say."""
-        counts = [one.subscriptions for one in self.of(MATCHER)]
-        known = [count for count in counts if count is not None]
-        return sum(known) if counts and len(known) == len(counts) else None
+        """The subscriptions that the matchers hold, each counted once; None if no copy of a partition has reported."""
+        total = self._once(lambda one: one.subscriptions)
+        return None if total is None else int(total)
+
+    @property
+    def changes_per_s(self) -> float | None:
+        """Subscription changes a second, each counted once; None if no copy of a partition has reported."""
+        return self._once(lambda one: one.changes_per_s)
+
+    def _once(self, value: Callable[[SliceSignals], float | None]) -> float | None:
+        known = [[found for one in copies if (found := value(one)) is not None] for copies in self.partitions]
+        return sum(map(max, known)) if known and all(known) else None
 
 
 def added(histograms: Iterable[Histogram | None]) -> Histogram | None:

@@ -3,11 +3,11 @@
     S(m) = capacity with m matchers / capacity with one       E(m) = S/m       e(m) = (1/S - 1/m) / (1 - 1/m)
 
 e is the part of the work that cannot be divided among matchers. If e stays the same as m grows, that part is serial. If
-e rises with m, it is overhead, here that of sending each publication to all matchers (Karp and Flatt, CACM 33, 1990;
-the E-SilboPS paper explains its Figure 12 in this way).
+e rises with m, it is overhead, here that of sending each publication to all partitions (Karp and Flatt, CACM 33,
+1990; the E-SilboPS paper explains its Figure 12 in this way).
 
 m matchers are compared with a single one beside the same other layers and with about as many subscriptions. If that was
-never measured, the capacity model predicts it, and the result says so.
+never measured, the capacity model predicts it, and the result says so. Each grid of m matchers is a size of its own.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from autoscaler.capacity import CapacityModel, Observation
+from autoscaler.capacity import CapacityModel, Observation, size_key
 from autoscaler.costs import Load, wakes
+from autoscaler.grid import PARTITIONS
 from autoscaler.signals import LAYERS
 from cluster.messages import MATCHER
 
@@ -82,10 +83,10 @@ class Speedups:
         """Take in the measurements of an interval; without effect if those of a layer are missing."""
         if len(seen.busiest) < len(LAYERS):
             return
-        rate = seen.load.publications_per_s
         values = model.coefficients()
-        shares = {layer: max(0.0, seen.busiest[layer] - values[layer]["w"] * wakes(rate)) for layer in LAYERS}
-        key = tuple(seen.sizes[layer] for layer in LAYERS)
+        woken = {layer: values[layer]["w"] * wakes(layer, seen.sizes, seen.load) for layer in LAYERS}
+        shares = {layer: max(0.0, seen.busiest[layer] - woken[layer]) for layer in LAYERS}
+        key = size_key(seen.sizes)
         held = self._measured.get(key)
         if held is None:
             if len(self._measured) >= MAX_SIZES:
@@ -101,9 +102,9 @@ class Speedups:
         """Return what each measured size achieved, ascending by sizes."""
         found = []
         for key, held in sorted(self._measured.items()):
-            sizes = dict(zip(LAYERS, key, strict=True))
+            sizes = dict(zip((*LAYERS, PARTITIONS), key, strict=True))
             single = {**sizes, MATCHER: 1}
-            other = self._measured.get(tuple(single[layer] for layer in LAYERS))
+            other = self._measured.get(size_key(single))
             near = other is not None and _alike(other.load.subscriptions, held.load.subscriptions)
             base = other.capacity if near and other is not None else model.whole(single, held.load)[0]
             count, capacity = sizes[MATCHER], held.capacity

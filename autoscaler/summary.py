@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from autoscaler.policy import ScalingPolicy, Trigger
+from autoscaler.policy import MatcherPolicy, ScalingPolicy, Trigger
 from autoscaler.signals import LAYERS
 
 
@@ -20,8 +20,9 @@ def summary(policy: ScalingPolicy) -> str:
         if one is None:
             lines.append(f"  {layer}: left alone")
             continue
+        grid = _grid(one) if isinstance(one, MatcherPolicy) else ""
         triggers = "; ".join(map(_trigger, one.triggers))
-        lines.append(f"  {layer}: {one.min_replicas} to {one.max_replicas}, by {triggers}")
+        lines.append(f"  {layer}: {one.min_replicas} to {one.max_replicas}{grid}, by {triggers}")
     interest = policy.capacity.known
     if interest is not None:
         lines.append(
@@ -29,6 +30,14 @@ def summary(policy: ScalingPolicy) -> str:
             f"{interest.subscriptions:,.0f} subscriptions, {interest.matches_per_publication:,.2f} matches each"
         )
     return "\n".join(lines)
+
+
+def _grid(policy: MatcherPolicy) -> str:
+    default = MatcherPolicy(triggers=policy.triggers)
+    keys = [
+        key for key in ("min_partitions", "min_copies", "max_copies") if getattr(policy, key) != getattr(default, key)
+    ]
+    return f" ({', '.join(f'{key} {getattr(policy, key)}' for key in keys)})" if keys else ""
 
 
 def _trigger(trigger: Trigger) -> str:

@@ -3,20 +3,27 @@
 While some slices are silent, a proposal is `partial`: it may ask for more slices, but not for fewer. The largest
 proposal counts.
 
+The triggers memory and split_merge are about partitions, which copies cannot replace. For matchers they propose the
+processes that those partitions take, and `partitioning.py` sees to it that the grid has them.
+
 Clients stay at their connection point until they connect anew, so another connection point only helps those who connect
 later. Therefore triggers of load ask for one more at a time, and only when the least busy connection point has no room.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import NamedTuple
 
 import msgspec
 
 from autoscaler.burn import Level
-from autoscaler.decision import Capacity, Proposal, Sizing
+from autoscaler.capacity import OVERLOADED, WAITING_S
+from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
+from autoscaler.grid import HAIR, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
 from autoscaler.history import History, Seen
 from autoscaler.policy import (
     ConnectionCount,
@@ -30,14 +37,10 @@ from autoscaler.policy import (
     Utilization,
 )
 from autoscaler.signals import LAYERS
-from cluster.messages import CONNECTION_POINT
+from cluster.messages import CONNECTION_POINT, MATCHER
 
 OF_LOAD = (Utilization, Slo, Queue)
 """Triggers of load."""
-SATURATED = 0.9
-"""From this useful share on a layer may get more publications than it can process."""
-WAITING_S = 0.05
-"""A layer is too small if more waits than comes in this time."""
 BUSY = 0.5
 """A layer that is less busy causes no delays unless something waits for it."""
 
@@ -46,9 +49,10 @@ BUSY = 0.5
 class Scene:
     """What triggers look at.
 
-    sizes:   of all layers, now.
+    sizes:   of all layers, now, with the number of partitions.
     decided: the new sizes of layers that were decided before this one.
     wanted:  the sizes that those layers would have without windows, delays and rates.
+    grids:   those that the matchers may take, ascending.
     """
 
     history: History
@@ -57,6 +61,29 @@ class Scene:
     sizes: Mapping[str, int]
     decided: dict[str, int] = field(default_factory=dict)
     wanted: dict[str, int] = field(default_factory=dict)
+    grids: Sequence[Grid] = ()
+
+    def ladder(self, layer: str) -> Ladder:
+        """Return the sizes that a layer may take."""
+        return Ladder(self.sizes[layer], self.grids if layer == MATCHER else ())
+
+    def resized(self, layer: str, size: int) -> dict[str, int]:
+        """Return the entries of `sizes` that change when a layer takes a size."""
+        if layer != MATCHER or not self.grids:
+            return {layer: size}
+        grid = grid_of(self.sizes) if size == self.sizes[layer] else self.ladder(layer).grid(size)
+        return {layer: size, PARTITIONS: grid.partitions}
+
+    def predict(self, layer: str, size: int) -> Prediction | None:
+        """Return what a layer is like at a size, beside the planned sizes of the others; None if that is not known."""
+        rate, subscriptions = self.rate, self.history.last.subscriptions
+        if rate is None or subscriptions is None:
+            return None
+        return self.capacity.predict(layer, size, rate, subscriptions, self.planned | self.resized(layer, size))
+
+    def work(self, partitions: int) -> Work:
+        """Return the best estimate of a matcher's work at the present load, with so many partitions and no copies."""
+        return self.capacity.work(partitions, self.rate or 0.0, self.history.last.subscriptions or 0)
 
     @property
     def planned(self) -> dict[str, int]:
@@ -95,7 +122,7 @@ class Scene:
             return busy
         return busy * then.utilization / now.utilization
 
-    @property
+    @cached_property
     def rate(self) -> float | None:
         """Publications per second over the look-back period."""
         return self.history.rate()
@@ -105,14 +132,16 @@ class Scene:
         subscriptions = self.history.last.subscriptions
         if subscriptions is None:
             return None
-        return self.capacity.best_size(layer, rate, subscriptions, self.planned, utilization, limit)
+        grids = self.ladder(layer).grids
+        return self.capacity.best_size(layer, rate, subscriptions, self.planned, utilization, limit, grids)
 
-    def can_help(self, layer: str, size: int) -> bool | None:
-        """Return whether so many slices carry more than the present ones; None if the model does not know."""
+    def can_help(self, layer: str) -> bool | None:
+        """Return whether the layer's next size carries more than the present one; None if the model does not know."""
         rate, subscriptions = self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None:
             return None
-        return self.capacity.can_help(layer, rate, subscriptions, self.planned, size)
+        grown = self.planned | self.resized(layer, self.ladder(layer).up(self.sizes[layer] + 1))
+        return self.capacity.can_help(layer, rate, subscriptions, self.planned, grown)
 
     def overloaded(self, layer: str) -> bool | None:
         """Tell whether a layer gets more publications than it can process; None if it is busy and its backlog unknown.
@@ -121,13 +150,15 @@ class Scene:
         spends its time on waking up, and can do more.
         """
         busy, waiting = self.history.busiest(layer).value, self.history.backlog(layer).value
-        if busy is None or busy < SATURATED:
+        if busy is None or busy < OVERLOADED:
             return False
         return None if waiting is None else waiting > WAITING_S * (self.rate or 0.0)
 
 
 def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> Proposal:
     """Return the size that the trigger proposes."""
+    if layer == MATCHER and (partitions := partitions_wanted(trigger, scene)) is not None:
+        return _in_processes(partitions, grid_of(scene.sizes))
     proposal = _propose(trigger, layer, policy, scene)
     if layer != CONNECTION_POINT or not isinstance(trigger, OF_LOAD) or proposal.wanted is None:
         return proposal
@@ -135,6 +166,22 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     if proposal.wanted <= most:
         return proposal
     return msgspec.structs.replace(proposal, wanted=float(most), reason=f"{proposal.reason}; {why}")
+
+
+def partitions_wanted(trigger: Trigger, scene: Scene) -> Proposal | None:
+    """Return the partitions that a trigger of the matchers proposes; None if it is not about partitions."""
+    partitions = partitions_of(scene.sizes)
+    if isinstance(trigger, SplitMerge):
+        return _split_merge(trigger, partitions, scene)
+    return _memory(trigger, MATCHER, partitions, scene) if isinstance(trigger, MemoryUse) else None
+
+
+def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
+    """Return a proposal of partitions as one of processes. New partitions get as many copies as the others have."""
+    if partitions.wanted is None or partitions.wanted <= grid.partitions + HAIR or grid.copies == 1:
+        return partitions
+    more = Grid(math.ceil(partitions.wanted - HAIR), grid.copies)
+    return msgspec.structs.replace(partitions, wanted=float(more.size), reason=f"{partitions.reason}; so {more}")
 
 
 def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
@@ -163,13 +210,9 @@ def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) ->
             waiting = scene.history.backlog(layer, trigger.metric)
             return _shared("queue", waiting, trigger.target_per_replica, size, trigger.metric)
         case SplitMerge():
-            return _split_merge(trigger, layer, size, scene)
-        case MemoryUse(metric="subscriptions"):
-            held = scene.history.sum_of(layer, lambda one: one.subscriptions)
-            return _shared("memory", held, trigger.target_per_replica, size, "subscriptions")
+            raise AssertionError("split_merge is for matchers only")
         case MemoryUse():
-            held = scene.history.sum_of(layer, lambda one: one.rss_bytes)
-            return _shared("memory", held, trigger.target_per_replica, size, "resident bytes")
+            return _memory(trigger, layer, size, scene)
         case ConnectionCount():
             there = scene.history.sum_of(layer, lambda one: one.connections)
             return _shared("connections", there, trigger.target_per_replica, size, "connections")
@@ -198,6 +241,14 @@ def _shared(name: str, seen: Seen, target: float, size: int, what: str) -> Propo
     return _partial(name, seen.value / target, size, reason, seen.whole)
 
 
+def _memory(trigger: MemoryUse, layer: str, size: int, scene: Scene) -> Proposal:
+    if trigger.metric == "subscriptions":
+        held, what = scene.history.sum_of(layer, lambda one: one.subscriptions), "subscriptions"
+    else:
+        held, what = scene.history.sum_of(layer, lambda one: one.rss_bytes), "resident bytes"
+    return _shared("memory", held, trigger.target_per_replica, size, what)
+
+
 def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: int, scene: Scene) -> Proposal:
     """Propose the capacity model's size where it knows the layer, else size * utilization / target.
 
@@ -212,7 +263,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     asked = busy * surge
     if surge > 1:
         busy = max(busy, scene.history.busiest_of_late(layer) or 0.0)
-        asked = asked if busy >= SATURATED else busy
+        asked = asked if busy >= OVERLOADED else busy
     reason = f"busiest {layer} {_percent(busy)}, target {_percent(target)}"
     use = busy_in(trigger, layer, policy, scene, busy)
     if _percent(use.share) != _percent(busy):
@@ -239,7 +290,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
             wanted = float(sizing.size)
         else:
             wanted = max(wanted, float(sizing.size))
-    if busy > high and wanted > size and scene.can_help(layer, size + 1) is False:
+    if busy > high and wanted > size and scene.can_help(layer) is False:
         wanted, reason = float(size), f"{reason}; more {layer}s carry no more"
     # The model and what is seen may disagree on the direction; then nothing is done until they agree.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
@@ -284,7 +335,8 @@ def band(trigger: Utilization, policy: LayerPolicy) -> tuple[float, float]:
 def _others(scene: Scene) -> str:
     """Name the layers that will have other sizes."""
     planned = scene.planned
-    return ", ".join(f"{planned[layer]} {layer}s" for layer in LAYERS if planned[layer] != scene.sizes[layer])
+    changed = [f"{planned[layer]} {layer}s" for layer in LAYERS if planned[layer] != scene.sizes[layer]]
+    return ", ".join(changed) or f"{partitions_of(planned)} partitions"
 
 
 def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
@@ -309,7 +361,7 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
     blame, why = bottleneck(scene)
     if blame != layer:
         return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; {why}")
-    if scene.can_help(layer, size + 1) is False:
+    if scene.can_help(layer) is False:
         return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; more {layer}s carry no more")
     return Proposal(trigger=name, wanted=float(size + 1), reason=f"{reason}; {why}")
 
@@ -332,8 +384,9 @@ def bottleneck(scene: Scene) -> tuple[str | None, str]:
     return None, "no layer is busy and nothing waits, so more of them would not help"
 
 
-def _split_merge(trigger: SplitMerge, layer: str, size: int, scene: Scene) -> Proposal:
-    windows, heard = scene.history.match_windows(layer, trigger.window_n, trigger.min_window_s, trigger.max_window_s)
+def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:
+    """Propose one partition more or fewer than the present `size`, or as many."""
+    windows, heard = scene.history.match_windows(MATCHER, trigger.window_n, trigger.min_window_s, trigger.max_window_s)
     if not heard and not windows:
         return _missing("split_merge", "match_ms")
     split = [(one.min, slot) for slot, one in windows.items() if one.count and one.min > trigger.split_above_ms]
@@ -342,7 +395,7 @@ def _split_merge(trigger: SplitMerge, layer: str, size: int, scene: Scene) -> Pr
         above = f"split above {trigger.split_above_ms:g} ms"
         reason = f"the last publications took matcher {slot} at least {least:.3g} ms, {above}"
         return Proposal(trigger="split_merge", wanted=float(size + 1), reason=reason)
-    if len(windows) < size:
+    if len(windows) < scene.sizes[MATCHER]:
         reason = f"windows of {trigger.window_n} publications are not complete yet"
         return Proposal(trigger="split_merge", wanted=float(size), reason=reason, partial=not heard)
     most = max(one.max for one in windows.values())

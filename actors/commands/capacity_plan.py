@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,10 +13,13 @@ from actors.commands.options import json_option
 if TYPE_CHECKING:
     from autoscaler.capacity import CapacityModel
     from autoscaler.costs import Load
+    from autoscaler.grid import Bounds
     from autoscaler.policy import ScalingPolicy
 
 TARGET = 0.6
 """Useful share of the busiest slice where no policy says another."""
+SUBSCRIPTIONS_EACH = 400_000
+"""Subscriptions of a partition where no policy is given."""
 
 
 @click.command(short_help="Size a cluster for a load.")
@@ -23,6 +27,7 @@ TARGET = 0.6
 @click.option("--rate", type=click.FloatRange(min=0, min_open=True), help="Publications a second.")
 @click.option("--subscriptions", type=click.IntRange(min=0), help="Subscriptions, of all clients.")
 @click.option("--notifications", type=click.FloatRange(min=0), help="Notifications for each publication.")
+@click.option("--changes", type=click.FloatRange(min=0), default=0.0, help="Subscription changes a second.")
 @click.option(
     "--policy", "policy_path", type=click.Path(dir_okay=False), metavar="FILE", help="Targets, limits, prices."
 )
@@ -33,6 +38,7 @@ def plan(
     rate: float | None,
     subscriptions: int | None,
     notifications: float | None,
+    changes: float,
     policy_path: str | None,
     recording: str | None,
     as_json: bool,
@@ -58,6 +64,7 @@ def plan(
         rate if rate is not None else given.publications_per_s if given else 0.0,
         subscriptions if subscriptions is not None else given.subscriptions if given else 0.0,
         notifications if notifications is not None else given.notifications_per_publication if given else 0.0,
+        changes,
     )
     if not load.publications_per_s:
         raise click.UsageError(f"{interest} speaks of no publications; give --rate")
@@ -87,8 +94,10 @@ def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> d
         targets[layer] = next((one.target for one in triggers if isinstance(one, Utilization)), TARGET)
         limits[layer] = COUNT_MAX if own is None else own.max_replicas
         floors[layer] = 1 if own is None else own.min_replicas
-    needs = model.plan(load, targets, limits)
-    sizes = {layer: max(needs[layer].count or limits[layer], floors[layer]) for layer in LAYERS}
+    grids = model.grids(_bounds(load, policy), load)
+    needs = model.plan(load, targets, limits, grids)
+    grid = needs[MATCHER].grid or grids[-1]
+    sizes = {layer: max(needs[layer].count or limits[layer], floors[layer]) for layer in LAYERS} | grid.sizes
     capacity, weakest = model.whole(sizes, load)
     best = model.best_matchers(sizes, load)
     document: dict[str, Any] = {
@@ -106,11 +115,26 @@ def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> d
         "capacity_per_s": capacity,
         "weakest": weakest,
         "matchers": {"useful_at_most": best.count, "reason": best.reason, "now": sizes[MATCHER]},
+        "matcher_grid": {"partitions": grid.partitions, "copies": grid.copies},
     }
     if policy is not None:
         document["cost_per_hour"] = cost_per_hour(policy.cost, sizes)
         document["currency"] = policy.cost.currency
     return document
+
+
+def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:
+    """Return the matcher grids that the policy allows, with enough partitions for the subscriptions."""
+    from autoscaler.grid import Bounds
+    from autoscaler.policy import MemoryUse
+
+    own = None if policy is None else policy.layers.matcher
+    if own is None:
+        return Bounds().with_partitions(math.ceil(load.subscriptions / SUBSCRIPTIONS_EACH))
+    each = [
+        one.target_per_replica for one in own.triggers if isinstance(one, MemoryUse) and one.metric == "subscriptions"
+    ]
+    return own.bounds.with_partitions(math.ceil(load.subscriptions / min(each, default=math.inf)))
 
 
 def lines(document: dict[str, Any]) -> list[str]:
@@ -127,7 +151,9 @@ def lines(document: dict[str, Any]) -> list[str]:
     found.append(
         f"Together they carry up to {document['capacity_per_s']:,.0f} publications/s; the {weakest}s end first."
     )
-    found.append(f"Matchers: {document['matchers']['reason']}.")
+    grid = document["matcher_grid"]
+    scale = f"matchers={grid['partitions']} matcher_copies={grid['copies']}"
+    found.append(f"Matchers ({scale}): {document['matchers']['reason']}.")
     if "cost_per_hour" in document:
         found.append(f"That costs {document['cost_per_hour']:,.2f} {document['currency']} an hour.")
     learned: dict[str, list[str]] = {}

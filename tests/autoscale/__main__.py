@@ -55,6 +55,7 @@ def main(
             if shows:
                 for at_s, sizes in outcome.sizes:
                     print(f"    {at_s:9,.0f} s  " + "  ".join(f"{layer} {count}" for layer, count in sizes.items()))
+                print("    grids: " + ", ".join(f"{grid} at {at_s:,.0f} s" for at_s, grid in outcome.grids))
             for text in outcome.trouble:
                 print(f"    {text}")
             failed += bool(outcome.trouble)

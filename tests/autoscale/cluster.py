@@ -5,17 +5,20 @@ from __future__ import annotations
 import math
 import random
 
+import msgspec
+
 from autoscaler.capacity import CapacityModel
 from autoscaler.costs import NAMES, PRIOR, Coefficients, Load
-from autoscaler.plant import Queues, Resizing, delays
+from autoscaler.grid import grid_of
+from autoscaler.plant import Queues, Resizing, delays, silenced, slice_of
 from autoscaler.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from tests.autoscale.scenarios import Scenario
 
 TYPICAL: Coefficients = {
-    CONNECTION_POINT: {"f": 2e-5, "g": 2e-5, "w": 1e-4},
-    ACCESS_POINT: {"f": 2e-5, "d": 1e-5, "w": 1e-4},
-    MATCHER: {"a": 2e-5, "b": 3e-9, "w": 1e-4},
+    CONNECTION_POINT: {"f": 2e-5, "g": 2e-5, "u": 1e-4, "w": 1e-4},
+    ACCESS_POINT: {"f": 2e-5, "d": 1e-5, "u": 1e-5, "w": 1e-4},
+    MATCHER: {"a": 1e-4, "r": 1e-6, "b": 3e-10, "u": 5e-4, "w": 1e-4},
     EXIT_POINT: {"a": 0.0, "f": 5e-5, "c": 1e-5, "g": 2e-5, "w": 1e-4},
 }
 """Slow processes, so that some thousand publications a second need several slices of each layer."""
@@ -44,7 +47,7 @@ class Cluster:
             for layer in LAYERS
         }
         self.truth = CapacityModel({layer: {k: max(v, 1e-12) for k, v in truth[layer].items()} for layer in LAYERS})
-        self.resizing = Resizing(dict(sizes))
+        self.resizing = Resizing(sizes | grid_of(sizes).sizes)
         self.queues = Queues()
         self.now_s = 0.0
         self.ended: str | None = None
@@ -57,11 +60,18 @@ class Cluster:
 
     @property
     def sizes(self) -> dict[str, int]:
-        return self.resizing.sizes
+        """The slices of each layer."""
+        return self.resizing.slices
+
+    @property
+    def shape(self) -> dict[str, int]:
+        """The sizes with the number of partitions."""
+        return dict(self.resizing.sizes)
 
     def load(self, at_s: float) -> Load:
         """Return the load at a time, without noise."""
-        return Load(self.scenario.rate(self._own, at_s), self.scenario.subscriptions(self._own, at_s), NOTIFICATIONS)
+        rate, subscriptions = self.scenario.rate(self._own, at_s), self.scenario.subscriptions(self._own, at_s)
+        return Load(rate, subscriptions, NOTIFICATIONS, self.scenario.changes(at_s))
 
     def factor(self, layer: str, slot: int, count: int, at_s: float) -> float:
         """Return how much more time than the average a slot takes for its work."""
@@ -76,7 +86,7 @@ class Cluster:
 
     def _burden(self, layer: str, slot: int) -> float:
         """Return `factor` at the present sizes and moment, and what clients that stay and a lack of cores do to it."""
-        count = self.sizes[layer]
+        count = self.resizing.sizes[layer]
         factor = self.factor(layer, slot, count, self.now_s) * self._crowd
         if layer == CONNECTION_POINT and self.scenario.stay is not None:
             factor *= max(self._clients[slot] * count, 1e-6)
@@ -97,10 +107,10 @@ class Cluster:
             return
         wanted, rate = 0.0, load.publications_per_s
         for layer in LAYERS:
-            work = self.truth.seconds(layer, self.sizes, load) * rate
+            work = self.truth.seconds(layer, self.shape, load) * rate
             full = 1.0 if self.queues.waiting[layer] >= 1 else min(1.0, work)
             wanted += self.sizes[layer] * full
-            rate = min(rate, self.truth.capacity(layer, self.sizes, load))
+            rate = min(rate, self.truth.capacity(layer, self.shape, load))
         cores, clients = self.scenario.cores, self.scenario.clients
         others = load.publications_per_s * (clients or 0.0)
         self._crowd = max(1.0, (wanted + others) / cores)
@@ -131,7 +141,7 @@ class Cluster:
         self._connect(seconds)
         self._compete(load)
         worst = {layer: max(self._burden(layer, slot) for slot in range(sizes[layer])) for layer in LAYERS}
-        capacities = {layer: self.truth.capacity(layer, sizes, load) / worst[layer] for layer in LAYERS}
+        capacities = {layer: self.truth.capacity(layer, self.shape, load) / worst[layer] for layer in LAYERS}
         passed = self.queues.step(seconds, load.publications_per_s, capacities)
         uses = [passed.through[layer] / capacities[layer] for layer in LAYERS]
         out = passed.through[EXIT_POINT]
@@ -141,7 +151,7 @@ class Cluster:
             rate = passed.through[layer]
             for slot in range(sizes[layer]):
                 if layer in silent or self.source.random() < self.scenario.silence:
-                    slices.append(SliceSignals(layer=layer, slot=slot))
+                    slices.append(silenced(slice_of(layer, slot, self.shape, load)))
                 else:
                     slices.append(self._slice(layer, slot, load, rate, noise))
         return Signals(
@@ -161,26 +171,23 @@ class Cluster:
         )
 
     def _slice(self, layer: str, slot: int, load: Load, rate: float, noise: float) -> SliceSignals:
-        sizes, count = self.sizes, self.sizes[layer]
+        sizes, count = self.resizing.sizes, self.resizing.sizes[layer]
         factor = self._burden(layer, slot)
-        then = load._replace(publications_per_s=rate)
+        then = load.at(rate)
         work = self.truth.seconds(layer, sizes, then) * rate * factor
         woken = min(self.truth.busy(layer, sizes, then) - work / factor, max(0.0, 0.9 * (1 - work)))
         share = min(1.0, max(0.0, (work + woken) * self.source.gauss(1, noise)))
         match = None
         if layer == MATCHER:
-            each = 1e3 * self.truth.seconds(layer, sizes, then) * factor
+            each = 1e3 * self.truth.work(grid_of(sizes).partitions, load).matching / load.publications_per_s * factor
             match = Spread(count=max(1, round(rate)), min=0.7 * each, max=2.0 * each, mean=each)
-        return SliceSignals(
-            layer=layer,
-            slot=slot,
+        return msgspec.structs.replace(
+            slice_of(layer, slot, sizes, then),
             useful_share=share,
             backlog_messages=round(self.queues.waiting[layer] / count),
             backlog_bytes=round(self.queues.waiting[layer] / count * 200),
             match_ms=match,
-            publications_per_s=rate if layer == MATCHER else rate / count,
             notifications_per_s=rate * NOTIFICATIONS / count if layer in (CONNECTION_POINT, EXIT_POINT) else None,
-            subscriptions=round(load.subscriptions / count) if layer == MATCHER else None,
             connections=1000 // count if layer == CONNECTION_POINT else None,
             rss_bytes=200_000_000,
         )

@@ -10,10 +10,11 @@ from autoscaler.controller import Controller
 from autoscaler.decider import Decider
 from autoscaler.fitted import FittedCapacity
 from autoscaler.forecast import PolicyForecast
-from autoscaler.policy import Ratio, ScalingPolicy, Utilization
+from autoscaler.grid import Grid, grid_of
+from autoscaler.policy import MemoryUse, Ratio, ScalingPolicy, Utilization
 from autoscaler.scorecard import Scorecard
 from autoscaler.signals import LAYERS, Signals, share_above
-from cluster.messages import EXIT_POINT, MATCHER
+from cluster.messages import MATCHER
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.scenarios import Scenario
 
@@ -38,6 +39,8 @@ class Outcome:
     """Transitions between a load step and the first minute in which all was in time again."""
     trouble: list[str] = field(default_factory=list)
     sizes: list[tuple[float, dict[str, int]]] = field(default_factory=list)
+    grids: list[tuple[float, Grid]] = field(default_factory=list)
+    """The matchers' grid after each change of it."""
 
 
 def play(
@@ -46,10 +49,11 @@ def play(
     policy: ScalingPolicy,
     interval_s: float | None = None,
     record: Callable[[float, Signals], None] = lambda _, __: None,
+    start: dict[str, int] = START,
 ) -> Outcome:
     """Run a scenario with a seed. record: gets unix seconds and the signals of each interval."""
     interval = scenario.interval_s if interval_s is None else interval_s
-    cluster = Cluster(seed, scenario, START)
+    cluster = Cluster(seed, scenario, start)
     forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
     controller = Controller(Decider(policy, FittedCapacity(), forecast))
     card = Scorecard(policy)
@@ -59,16 +63,18 @@ def play(
     since_step = 0
     calm, calm_since = 0.0, 0
     for _ in range(math.ceil(scenario.hours * 3600 / interval)):
-        before = dict(cluster.sizes)
+        before = cluster.shape
         signals = cluster.step(interval)
         now = cluster.now_s
         record(BEGIN_S + now, signals)
-        card.add(now, interval, cluster.sizes, signals.delay, signals.subscribe_ack)
+        card.add(now, interval, cluster.shape, signals.delay, signals.subscribe_ack)
         outcome.optimum += best.cost(now) * interval / 3600
         if cluster.ended is not None:
             controller.ended(cluster.ended, "it was given up")
         requests = controller.tick(BEGIN_S + now, signals)
-        if before != cluster.sizes:
+        if grid_of(before) != grid_of(cluster.shape):
+            outcome.grids.append((now, grid_of(cluster.shape)))
+        if before != cluster.shape:
             outcome.sizes.append((now, dict(cluster.sizes)))
             for layer in LAYERS:
                 change = cluster.sizes[layer] - before[layer]
@@ -79,10 +85,11 @@ def play(
                 directions[layer] = change
             since_step += scenario.step_s is not None and now > scenario.step_s
         for request in requests:
+            assert request.grid is None or request.grid.size == request.sizes[MATCHER], request
             outcome.trouble += [
                 f"{now:.0f} s: {text}" for text in _wrong(request.sizes, cluster.sizes, policy, signals)
             ]
-            if cluster.request(request.sizes):
+            if cluster.request(request.shape):
                 controller.accepted(cluster.resizing.epoch)
             else:
                 controller.refused("an operation is under way")
@@ -165,9 +172,14 @@ class Best:
                 sizes[layer] = START[layer]
                 continue
             target = next((one.target for one in policy.triggers if isinstance(one, Utilization)), 0.6)
-            floor = -(-sizes[MATCHER] // 4) if layer == EXIT_POINT else 1
-            for count in range(max(policy.min_replicas, floor), policy.max_replicas + 1):
-                sizes[layer] = count
+            steps = [{layer: count} for count in range(policy.min_replicas, policy.max_replicas + 1)]
+            if layer == MATCHER:
+                each = next((one.target_per_replica for one in policy.triggers if isinstance(one, MemoryUse)), math.inf)
+                bounds = policy.bounds.with_partitions(math.ceil(load.subscriptions / each))
+                steps = [grid.sizes for grid in self._cluster.truth.grids(bounds, load)]
+            for step in steps:
+                sizes |= step
+                count = sizes[layer]
                 worst = self._cluster.worst(layer, count, at_s)
                 if self._cluster.truth.utilisation(layer, sizes, load) * worst <= target:
                     break

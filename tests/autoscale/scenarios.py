@@ -16,6 +16,7 @@ class Scenario:
     """One kind of run; each part is what it says at a time, for a seed.
 
     rate, subscriptions: of the whole cluster, without noise.
+    changes:  subscriptions opened, updated or closed, a second.
     noise:    relative deviation of what is measured (rate and useful shares), of one interval of one second.
     skew:     how much more than the average the busiest slot of a layer has to do.
     slow:     how much slower every third slot's node is.
@@ -40,6 +41,7 @@ class Scenario:
     hours: float
     rate: Callable[[random.Random, float], float]
     subscriptions: Callable[[random.Random, float], float] = lambda _, __: 200_000.0
+    changes: Callable[[float], float] = lambda _: 0.0
     noise: float = 0.05
     skew: float = 1.1
     slow: float = 1.0
@@ -104,6 +106,13 @@ SCENARIOS = {
         3,
         lambda s, _: _own(s, 500, 1500),
         subscriptions=lambda _, t: 10_000 * 100 ** min(1.0, t / (2 * HOUR)),
+    ),
+    "walkers": Scenario(
+        "few publications, and for an hour 3,000 subscription changes a second",
+        2.5,
+        lambda s, _: _own(s, 200, 400),
+        changes=lambda t: 3000.0 if HOUR / 4 < t < 1.25 * HOUR else 0.0,
+        interval_s=4.0,
     ),
     "wakes": Scenario(
         "from 100 to 8,000 publications/s on processes that are busy with waking up only",

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from autoscaler.grid import Grid
 from autoscaler.policy import LayerPolicies, ScalingPolicy, Tolerance
 from autoscaler.policy_file import load_policy
 from autoscaler.signals import LAYERS
@@ -51,7 +52,7 @@ def test_steady_noise_changes_nothing_under_any_policy_with_the_default_toleranc
     in few points. `python -m tests.autoscale --scenario steady` has the whole day.
     """
     policy = default_tolerance(load_policy(CONFIGS / f"{name}.yaml"))
-    outcome = play(seed, dataclasses.replace(SCENARIOS["steady"], hours=1.0), policy)
+    outcome = play(seed, dataclasses.replace(SCENARIOS["steady"], hours=1.0), policy, start=START | Grid(1, 2).sizes)
     assert outcome.trouble == []
     assert outcome.card.oscillations == 0
     assert [at for at, _ in outcome.sizes if at > SCENARIOS["steady"].settled_s] == []
@@ -86,6 +87,22 @@ def test_a_load_step_is_answered_within_three_transitions(policy: ScalingPolicy,
     assert outcome.card.missed <= 5
 
 
+def test_publications_are_answered_with_copies(policy: ScalingPolicy) -> None:
+    outcome = play(0, dataclasses.replace(SCENARIOS["step"], hours=0.55), policy, 6.0)
+    _, last = outcome.grids[-1]
+    assert last.partitions == 1
+    assert last.copies >= 4
+
+
+def test_subscription_changes_are_answered_with_partitions_which_go_again(policy: ScalingPolicy) -> None:
+    flood = dataclasses.replace(SCENARIOS["walkers"], hours=0.6, changes=lambda at: 3000.0 * (300 < at < 600))
+    outcome = play(0, flood, policy, 6.0)
+    assert outcome.trouble == []
+    assert next(grid for at, grid in reversed(outcome.grids) if at < 600).partitions >= 3
+    assert outcome.card.missed <= 2
+    assert outcome.grids[-1][1].size == 1
+
+
 def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy) -> None:
     """The load falls to a tenth while the matchers are silent; the others shrink, the matchers only afterwards."""
     scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01)
@@ -106,13 +123,12 @@ def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
 
 
 def test_a_steep_rise_is_answered_at_once_by_what_it_needs() -> None:
-    """The first transition has the layers that are too small at about the size that they keep."""
+    """The first transition has the matchers at about the size that they keep."""
     policy = load_policy(CONFIGS / "latency-first.yaml")
     outcome = play(1, dataclasses.replace(SCENARIOS["step"], hours=0.55), policy, 2.0)
     assert outcome.reached_after == 1
     rises = [sizes for at, sizes in outcome.sizes if at > 1800]
     assert rises[0]["matcher"] >= 0.7 * rises[-1]["matcher"]
-    assert rises[0]["exit_point"] > START["exit_point"], "in the same transition"
 
 
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first"])

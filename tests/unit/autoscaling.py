@@ -9,6 +9,7 @@ import msgspec
 
 from autoscaler.decider import Decider
 from autoscaler.decision import Decision, Prediction, Sizing
+from autoscaler.grid import Work
 from autoscaler.policy import ScalingPolicy
 from autoscaler.signals import BUCKETS, DELAY_BOUNDS_MS, LAYERS, Histogram, Signals, SliceSignals, Spread
 
@@ -58,9 +59,12 @@ def seen(sizes: Mapping[str, int] | None = None, *, busy: Mapping[str, Any] | No
     """Signals with one value for all slices of a layer, or a list with one for each.
 
     busy: useful share by layer; other values of slices, by layer too: `backlog=`, `match=`, `held=`, `connected=`.
+    partitions: of the matchers, which are copies of one partition by default; `sizes` counts all processes.
     """
     sizes = {**SIZES, **(sizes or {})}
+    partitions = parts.pop("partitions", 1)
     columns = {
+        "partition": {"matcher": [slot % partitions for slot in range(sizes["matcher"])]},
         "useful_share": busy or {},
         "backlog_messages": parts.pop("backlog", {}),
         "match_ms": parts.pop("match", {}),
@@ -98,8 +102,12 @@ class Unknowing:
     def best_size(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], *rest: Any) -> Any:
         """Not known."""
 
-    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], size: int) -> Any:
+    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Any) -> Any:
         """Not known."""
+
+    def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
+        """Four partitions carry twice as much as one, and no subscription changes."""
+        return Work(partitions**-0.5, 0.0)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
         return "3 observations at 1 size, this one among them; off by about 80%; too unsure to size by"
@@ -143,15 +151,17 @@ class Knowing(Unknowing):
     def best_size(
         self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], *rest: Any
     ) -> Sizing | None:
-        utilization, limit = rest
+        utilization, limit, _ = rest
         within = [
             size for size in range(1, limit + 1) if self.predict(layer, size, rate, 0, sizes).utilization <= utilization
         ]  # type: ignore[union-attr]
         best = max(range(1, len(self.capacities) + 1), key=lambda size: self.capacities[size - 1])
         return Sizing(size=within[0] if within else None, best=within[0] if within else best, reason=self.reason)
 
-    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], size: int) -> bool | None:
-        count = len(self.capacities)
+    def can_help(
+        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Any
+    ) -> bool | None:
+        count, size = len(self.capacities), grown[layer]
         return self.capacities[min(size, count) - 1] > self.capacities[min(sizes[layer], count) - 1]
 
 

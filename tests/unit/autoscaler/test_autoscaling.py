@@ -44,7 +44,7 @@ class Desk:
     def __init__(
         self, directory: Path, made: ScalingPolicy | None = None, room: int | None = None, cores: float | None = None
     ) -> None:
-        self.control = Control(layers(2)).serve()
+        self.control = Control(Config(layers=Layers(matcher_copies=2))).serve()
         self.busy = 0.5
         self.failed: list[BaseException] = []
         self.companions: list[Any] = []
@@ -69,6 +69,7 @@ class Desk:
             placeable=placeable,
             cores=None if cores is None else sum(cores.values()),
             publications_per_s=10.0,
+            partitions=len(observed.partitions),
         )
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
@@ -123,6 +124,15 @@ def test_a_target_goes_the_way_of_an_operators_and_its_end_is_heard(desk: Desk) 
     (entry,) = [one for one in found["decisions"] if one["decision"]["targets"]]
     assert (entry["outcome"], entry["operation"]) == ("done", desk.control.operation()["number"])
     assert found["observed"][MATCHER] == 4
+
+
+def test_partitions_become_copies_in_one_operation(desk: Desk) -> None:
+    desk.control.ask("scale", matchers=2, matcher_copies=1)
+    desk.control.settle()
+    desk.busy = 0.9
+    desk.tick()
+    desk.control.settle()
+    assert [len(copies) for copies in desk.control.machine.observed().partitions] == [4]
 
 
 def test_what_the_coordinator_refuses_is_said(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -181,7 +191,7 @@ def test_what_an_operator_says_outlives_the_process(tmp_path: Path, caplog: pyte
     assert again.explain()["decisions"][0]["outcome"] == "advised"
     again.tick()
     assert again.sizes() == 2
-    assert caplog.text.count("the autoscaler advises matcher 2 -> 4: utilization asks for it: busiest matcher 90%") == 1
+    assert caplog.text.count("the autoscaler advises matcher 2 -> 4 (1 x 2 -> 1 x 4): utilization asks for it") == 1
     again.autoscaling.close()
     forget_autoscaler(tmp_path)
     assert read_memory(tmp_path / "autoscaler.json") == Memory()
@@ -329,7 +339,7 @@ def test_the_commands(asked: Desk) -> None:
         0,
         "policy test, auto; connection_point 1, access_point 1, matcher 2, exit_point 1",
     )
-    assert "matcher 2 -> 4; running (operation 1)" in text
+    assert "matcher 2 -> 4 (1 x 2 -> 1 x 4); running (operation 1)" in text
     assert json.loads(kittiwake("autoscaler", "explain", "--json", "-n", "1")[1])["requested"] == {MATCHER: 4}
     assert kittiwake("autoscaler", "pause")[1].startswith("policy test, paused;")
     assert kittiwake("autoscaler", "mode", "advise")[1].startswith("policy test, paused;")
@@ -400,6 +410,22 @@ def test_sizes_to_start_with_are_within_the_policys_limits() -> None:
     assert (many.matchers, many.exit_points, many.access_points) == (4, 3, 9)
 
 
+@pytest.mark.parametrize(
+    ("section", "configured", "started"),
+    [
+        ({}, (2, 3), (2, 3)),
+        ({"max_replicas": 4}, (3, 2), (2, 2)),
+        ({"min_copies": 2}, (1, 1), (1, 2)),
+        ({"min_partitions": 3}, (1, 1), (3, 1)),
+        ({"max_copies": 1}, (2, 2), (4, 1)),
+    ],
+)
+def test_the_grid_to_start_with_is_within_the_policys_limits(section, configured, started) -> None:
+    config = Config(layers=Layers(matchers=configured[0], matcher_copies=configured[1]))
+    layers = follow(config, policy(layers={"matcher": layer(**section)})).layers
+    assert (layers.matchers, layers.matcher_copies) == started
+
+
 def test_the_ready_cluster_and_its_policy_go_together() -> None:
     config = load_config(CONFIGS / "cluster.yaml")
     assert config.autoscaler == str(CONFIGS / "autoscaler.yaml")
@@ -411,8 +437,6 @@ def test_the_ready_cluster_and_its_policy_go_together() -> None:
     assert cost_per_hour(made.cost, most) <= (made.cost.budget_per_hour or 0), (
         "the budget is for no less than the limits"
     )
-    assert config.layers.exit_points >= -(-config.layers.matchers // 4)
-    assert most["exit_point"] >= -(-most["matcher"] // 4), "the floor can be kept at any size"
     ports = range(config.client_port.port, config.client_port.port + most["connection_point"])
     assert config.metrics.port not in ports
     (connected,) = [one for one in sections["connection_point"].triggers if isinstance(one, ConnectionCount)]

@@ -8,10 +8,11 @@ import random
 
 import pytest
 
-from autoscaler.capacity import CapacityModel, Observation, exit_point_floor, observation
-from autoscaler.costs import NAMES, Coefficients, Interest, Load, prior, read_interest, row, wakes
+from autoscaler.capacity import CapacityModel, Observation, observation
+from autoscaler.costs import NAMES, Coefficients, Interest, Load, prior, read_interest, terms, wakes
 from autoscaler.decision import Capacity
 from autoscaler.fitted import FittedCapacity
+from autoscaler.grid import Bounds, Grid
 from autoscaler.least_squares import LeastSquares
 from autoscaler.signals import LAYERS, Signals, SliceSignals
 from autoscaler.speedup import Speedups, karp_flatt, predicted
@@ -19,9 +20,9 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 TRUTH: Coefficients = {
-    CONNECTION_POINT: {"f": 2e-6, "g": 1e-6, "w": 1e-4},
-    ACCESS_POINT: {"f": 5e-6, "d": 2e-6, "w": 1e-4},
-    MATCHER: {"a": 2e-5, "b": 2e-9, "w": 1e-4},
+    CONNECTION_POINT: {"f": 2e-6, "g": 1e-6, "u": 1e-4, "w": 1e-4},
+    ACCESS_POINT: {"f": 5e-6, "d": 2e-6, "u": 1e-6, "w": 1e-4},
+    MATCHER: {"a": 2e-5, "r": 0.0, "b": 2e-9, "u": 2e-4, "w": 1e-4},
     EXIT_POINT: {"a": 0.0, "f": 2e-5, "c": 5e-6, "g": 2e-6, "w": 1e-4},
 }
 
@@ -36,9 +37,8 @@ def sizes(matchers: int, exit_points: int = 1, access_points: int = 1, connectio
 
 
 def share(truth: Coefficients, layer: str, size: dict[str, int], load: Load) -> float:
-    terms = row(layer, size, load).terms
-    work = sum(term * truth[layer][name] for term, name in zip(terms, NAMES[layer], strict=False))
-    return work * load.publications_per_s + truth[layer]["w"] * wakes(load.publications_per_s)
+    work = sum(term * truth[layer][name] for term, name in zip(terms(layer, size, load), NAMES[layer], strict=False))
+    return work * load.publications_per_s + truth[layer]["w"] * wakes(layer, size, load)
 
 
 def observed(
@@ -127,7 +127,7 @@ def test_sizes_that_were_never_tried_are_predicted(seed: int) -> None:
         model.observe(observed(TRUTH, size, load, source, 0.05))
     asked, load = sizes(6, 2), Load(6000, 300_000, 2)
     for layer in LAYERS:
-        true = share(TRUTH, layer, asked, load) - TRUTH[layer]["w"] * wakes(6000)
+        true = share(TRUTH, layer, asked, load) - TRUTH[layer]["w"] * wakes(layer, asked, load)
         assert model.seconds(layer, asked, load) * 6000 == pytest.approx(true, rel=0.25), layer
     confidence = model.confidence(MATCHER, asked, load)
     assert confidence.observations == 900
@@ -146,7 +146,7 @@ def test_confidence_says_when_nothing_was_measured() -> None:
 def test_need_is_the_smallest_that_keeps_to_the_target() -> None:
     model = exact(TRUTH)
     for rate in (500, 2000, 9000, 20_000):
-        for layer in LAYERS:
+        for layer in (CONNECTION_POINT, ACCESS_POINT, EXIT_POINT):
             load, size = Load(rate, 400_000, 2), sizes(3)
             need = model.need(layer, size, load, 0.6)
             assert need.count is not None, need.reason
@@ -155,20 +155,60 @@ def test_need_is_the_smallest_that_keeps_to_the_target() -> None:
                 assert model.utilisation(layer, {**size, layer: need.count - 1}, load) > 0.6
 
 
-def test_it_says_when_more_matchers_cannot_help() -> None:
-    """L * a >= r: 40,000 publications a second at 20 us each are 80 % before any subscription is looked at."""
-    need = exact(TRUTH).need(MATCHER, sizes(2), Load(40_000, 1000), 0.6)
+def test_it_says_when_more_slices_cannot_help() -> None:
+    """40,000 publications a second at 20 us each, which no slice can share, are 80 %."""
+    model = exact({**TRUTH, EXIT_POINT: {**TRUTH[EXIT_POINT], "a": 2e-5}})
+    need = model.need(EXIT_POINT, sizes(2), Load(40_000, 1000), 0.6)
     assert need.count is None
-    assert "no number of matchers keeps to 60%" in need.reason
+    assert "no number of exit points keeps to 60%" in need.reason
     assert "20.0 us" in need.reason
     assert "80%" in need.reason
-    assert exact(TRUTH).need(MATCHER, sizes(2), Load(40_000, 1000), 0.85).count is not None
+    assert model.need(EXIT_POINT, sizes(2), Load(40_000, 1000), 0.85).count is not None
+
+
+def test_copies_carry_a_rate_that_no_number_of_partitions_can() -> None:
+    """Every partition pays 20 us for each of 40,000 publications a second."""
+    model, load = exact(TRUTH), Load(40_000, 1000)
+    assert model.need(MATCHER, sizes(2), load, 0.6).grid == Grid(1, 2)
+    assert model.grid_need(model.grids(Bounds(most=64, max_copies=1), load), load, 0.6).count is None
+
+
+def test_partitions_carry_changes_that_no_number_of_copies_can() -> None:
+    """Every copy pays 200 us for each of 10,000 changes a second."""
+    need = exact(TRUTH).need(MATCHER, sizes(1), Load(10, 1000, 0, 10_000), 0.6, 16)
+    assert need.grid == Grid(4, 1)
+    assert need.reason.startswith(
+        "4 x 1 keep the busiest at 50% for 10 publications/s and 10,000 subscription changes/s"
+    )
 
 
 def test_need_names_the_limit_that_it_passes() -> None:
-    need = exact(TRUTH).need(MATCHER, sizes(1), Load(10_000, 1_000_000), 0.6, 8)
+    need = exact(TRUTH).need(MATCHER, sizes(1), Load(12_000, 1_000_000), 0.6, 8)
     assert need.count is None
-    assert need.reason == "it would take 50 matchers, 8 are allowed"
+    assert need.reason.startswith("the largest grid that is allowed, 1 x 8, would be 303% busy")
+    need = exact(TRUTH).need(EXIT_POINT, sizes(1), Load(230_000, 1000), 0.6, 8)
+    assert (need.count, need.reason) == (None, "it would take 10 exit points, 8 are allowed")
+
+
+def test_a_matchers_time_is_learned_although_it_is_not_linear_in_subscriptions() -> None:
+    """Microseconds a publication with 100,000 silbops subscriptions in 1, 2, 4 and 8 partitions."""
+    measured = {1: 37.0, 2: 27.7, 4: 21.3, 8: 17.1}
+    model, source = CapacityModel(), random.Random(2)
+    for step in range(300):
+        size, load = sizes((1, 2, 4)[step // 100]), Load(source.uniform(2000, 20_000), 100_000)
+        busy = {MATCHER: measured[size[MATCHER]] * 1e-6 * load.publications_per_s + 2e-4 * wakes(MATCHER, size, load)}
+        model.observe(Observation(size, load, busy, busy))
+    for partitions, each_us in measured.items():
+        assert model.seconds(MATCHER, sizes(partitions), load) * 1e6 == pytest.approx(each_us, rel=0.05)
+    assert model.seconds(MATCHER, sizes(1) | Grid(2, 4).sizes, load) * 1e6 == pytest.approx(27.7 / 4, rel=0.05)
+
+
+def test_exit_points_pay_for_partitions_and_not_for_copies() -> None:
+    model, load = exact(TRUTH), Load(1000, 100_000)
+    one, copies, partitions = (
+        model.seconds(EXIT_POINT, sizes(1) | grid.sizes, load) for grid in (Grid(1, 1), Grid(1, 8), Grid(8, 1))
+    )
+    assert copies == one < partitions
 
 
 def test_a_busier_slice_makes_the_layer_larger() -> None:
@@ -212,16 +252,16 @@ def test_work_that_is_lost_among_wake_ups_is_not_taken_for_none() -> None:
     assert quiet.capacity_per_s < 20e6
     assert model.predict(MATCHER, 1, 20_000, 20, sizes(1)) is None
     assert model.best_size(MATCHER, 20_000, 20, sizes(1), 0.6, 8) is None
-    assert model.can_help(MATCHER, 20_000, 20, sizes(1), 2) is None
+    assert model.can_help(MATCHER, 20_000, 20, sizes(1), sizes(2)) is None
 
 
 # What the E-SilboPS paper found, section 6. Its machine has four cores, which all slices share. Units: a matcher's time
 # for a thousand subscriptions is 1 ms; "processing time started to be dominated by matching as of 20 k subscriptions",
 # so what does not depend on them is as much as 20 thousand are.
 PAPER: Coefficients = {
-    CONNECTION_POINT: {"f": 0.0, "g": 0.0, "w": 0.0},
-    ACCESS_POINT: {"f": 5e-3, "d": 5e-3, "w": 0.0},
-    MATCHER: {"a": 20e-3, "b": 1e-6, "w": 0.0},
+    CONNECTION_POINT: {"f": 0.0, "g": 0.0, "u": 0.0, "w": 0.0},
+    ACCESS_POINT: {"f": 5e-3, "d": 5e-3, "u": 0.0, "w": 0.0},
+    MATCHER: {"a": 20e-3, "r": 0.0, "b": 1e-6, "u": 0.0, "w": 0.0},
     EXIT_POINT: {"a": 0.0, "f": 5e-3, "c": 9e-3, "g": 0.0, "w": 0.0},
 }
 
@@ -269,17 +309,11 @@ def test_a_second_exit_point_never_carries_less_and_helps_most_with_many_matcher
     assert gains[-1] > gains[0]
 
 
-def test_one_exit_point_for_four_matchers_is_a_floor() -> None:
-    assert [exit_point_floor(count) for count in (1, 4, 5, 8, 9, 16)] == [1, 1, 2, 2, 3, 4]
-    load = Load(10, 10_000)
-    for matchers in (1, 4, 5, 12):
-        need = exact(TRUTH).need(EXIT_POINT, sizes(matchers), load, 0.6)
-        assert need.count == exit_point_floor(matchers)
-    assert "one for every 4 of 12 matchers" in need.reason
-    assert CapacityModel().plan(Load(100, 1_000), 0.6)[EXIT_POINT].count == 1
+def test_exit_points_are_sized_by_their_own_load() -> None:
+    assert exact(TRUTH).need(EXIT_POINT, sizes(12), Load(10, 10_000), 0.6).count == 1
     plan = exact(TRUTH).plan(Load(10_000, 1_000_000), 0.6)
-    assert plan[MATCHER].count == 50
-    assert (plan[EXIT_POINT].count or 0) >= 13
+    assert plan[MATCHER].grid == Grid(1, 34)
+    assert plan[EXIT_POINT].count == 1
 
 
 def test_the_paper_and_karp_flatt_agree() -> None:
@@ -307,6 +341,30 @@ def test_speedups_are_measured_where_they_can_be_and_named_where_not() -> None:
     assert by_size[2, 1].speedup == pytest.approx(true, rel=0.1)
     assert by_size[2, 1].efficiency == pytest.approx(true / 2, rel=0.1)
     assert by_size[4, 1].speedup > by_size[2, 1].speedup
+
+
+@pytest.mark.parametrize(("subscriptions", "base"), [(220_000, "measured"), (400_000, "predicted")])
+def test_a_single_matcher_is_the_base_only_with_about_as_many_subscriptions(subscriptions: int, base: str) -> None:
+    model, speedups = exact(TRUTH), Speedups()
+    speedups.observe(observed(TRUTH, sizes(1), Load(1000, 200_000)), model)
+    speedups.observe(observed(TRUTH, sizes(2) | Grid(1, 2).sizes, Load(1000, subscriptions)), model)
+    assert [one.base for one in speedups.figures(model)] == ["measured", base]
+
+
+def test_a_size_has_the_mean_load_and_the_mean_capacity_of_its_observations() -> None:
+    model, speedups = exact(TRUTH), Speedups()
+    for load in (Load(500, 100_000), Load(1500, 300_000)):
+        speedups.observe(observed(TRUTH, sizes(1), load), model)
+    (one,) = speedups.figures(model)
+    assert (one.observations, one.subscriptions) == (2, 200_000)
+    assert one.capacity == pytest.approx(1000 / ((500 * 220e-6 + 1500 * 620e-6) / 2))
+
+
+def test_grids_of_as_many_processes_are_measured_apart() -> None:
+    model, speedups = exact(TRUTH), Speedups()
+    for grid in (Grid(1, 1), Grid(1, 4), Grid(4, 1)):
+        speedups.observe(observed(TRUTH, sizes(1) | grid.sizes, Load(1000, 200_000)), model)
+    assert [one.speedup for one in speedups.figures(model)] == pytest.approx([1, 4, 420 / 120])
 
 
 def signals(**changes: object) -> Signals:
@@ -356,11 +414,11 @@ def test_interest_is_a_prior() -> None:
         interest = read_interest(given)
         assert interest.load == Load(800.0, 10_000, 930)
         first = prior(interest)
-        assert first[MATCHER]["b"] * 10_000 == pytest.approx(37.7e-6, rel=0.01), "the 40 us that the README measured"
+        assert first[MATCHER]["b"] * 10_000 == pytest.approx(37.4e-6, rel=0.01), "the 40 us that the README measured"
         assert first[MATCHER]["a"] > prior()[MATCHER]["a"]
     plan = CapacityModel(first).plan(interest.load, 0.6)
     assert plan[MATCHER].count == 1
-    assert (plan[EXIT_POINT].count or 0) >= 2
+    assert CapacityModel(first).plan(interest.load._replace(publications_per_s=20_000), 0.6)[EXIT_POINT].count == 3
 
 
 @pytest.mark.parametrize(
@@ -416,9 +474,9 @@ def test_the_deciders_view_says_nothing_before_it_has_seen_something() -> None:
     model.observe(5, reported(sizes(2), Load(1000, 100_000, 2), transition=True))
     assert model.predict(MATCHER, 3, 1000, 100_000, sizes(2)) is None
     assert model.best_size(MATCHER, 1000, 100_000, sizes(2), 0.6, 8) is None
-    assert model.can_help(MATCHER, 1000, 100_000, sizes(2), 3) is None
+    assert model.can_help(MATCHER, 1000, 100_000, sizes(2), sizes(3)) is None
     model.observe(6, reported(sizes(2), Load(1000, 100_000, 2)))
-    assert model.predict(MATCHER, 3, 1000, 100_000, sizes(2)) is not None
+    assert model.predict(MATCHER, 4, 1000, 100_000, sizes(2) | Grid(2, 2).sizes) is not None
 
 
 def test_the_deciders_view_of_a_fitted_layer() -> None:
@@ -432,14 +490,14 @@ def test_the_deciders_view_of_a_fitted_layer() -> None:
     assert now.efficiency == pytest.approx(now.speedup / 2)
     sizing = model.best_size(MATCHER, 4000, 200_000, sizes(2), 0.6, 16)
     assert sizing is not None
-    assert sizing.size == sizing.best == 4
+    assert sizing.size == sizing.best == 3
     hopeless = model.best_size(MATCHER, 60_000, 200_000, sizes(2), 0.6, 16)
     assert hopeless is not None
     assert hopeless.size is None
     assert hopeless.best == 16
-    assert "more of them cannot help" in hopeless.reason
-    assert model.can_help(MATCHER, 4000, 200_000, sizes(2), 3) is True
-    assert model.can_help(MATCHER, 4000, 10, sizes(2), 3) is False
+    assert "the largest grid that is allowed, 1 x 16" in hopeless.reason
+    assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(3)) is True
+    assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(2, 2)) is False
     assert [one.sizes[MATCHER] for one in model.figures()] == [1, 2]
     assert model.confidence(MATCHER, 1000, 200_000, sizes(2)).sizes == 2
 
@@ -450,7 +508,7 @@ def test_a_prior_decides_what_measurements_leave_open() -> None:
         publications_per_second=2000, matches_per_publication=900, subscriptions=5000, bytes_per_publication=100
     )
     load, size = Load(2000, 5000, 900), sizes(1)
-    truth = {**TRUTH, MATCHER: {"a": 2e-6, "b": 40e-6 / 5000, "w": 2e-4}}
+    truth = {**TRUTH, MATCHER: {"a": 2e-6, "r": 0.0, "b": 40e-6 / 5000, "u": 0.0, "w": 2e-4}}
     gains = []
     for given in (None, interest):
         model = FittedCapacity(given)

@@ -47,6 +47,7 @@ def test_a_summary_of_interest_is_enough(interest: Path) -> None:
         "publications_per_s": 9000,
         "subscriptions": 100_000,
         "notifications_per_publication": 20,
+        "changes_per_s": 0,
     }
     assert set(document["layers"]) == set(LAYERS)
     for one in document["layers"].values():
@@ -67,7 +68,7 @@ def test_options_go_before_the_summary_and_a_recording_before_the_prior(interest
     before = json.loads(ran(*arguments, "--json").stdout)
     after = json.loads(ran(*arguments, "--on", str(tmp_path / "signals"), "--json").stdout)
     assert before["layers"][MATCHER]["slices"] == 1
-    assert after["layers"][MATCHER]["slices"] == 4, "this cluster is slower than the one of the prior"
+    assert after["layers"][MATCHER]["slices"] == 3, "this cluster is slower than the one of the prior"
     assert "199 observations at 2 sizes" in after["layers"][MATCHER]["confidence"]
     after["layers"][MATCHER]["confidence"] = "alone"
     for layer in set(LAYERS) - {MATCHER}:
@@ -80,11 +81,25 @@ def test_options_go_before_the_summary_and_a_recording_before_the_prior(interest
 
 
 def test_it_says_when_no_number_will_do() -> None:
-    done = ran("--rate", "900000", "--subscriptions", "1000")
+    done = ran("--rate", "9000000", "--subscriptions", "1000", "--policy", str(CONFIGS / "autoscaler.yaml"))
     assert done.exit_code == 0, done.output
     assert "none will do" in done.stdout
-    assert "no number of matchers keeps to 60%" in done.stdout
+    assert "the largest grid that is allowed, 1 x 16, would be" in done.stdout
     assert "Learned: nothing was measured yet" in done.stdout
+
+
+def test_it_plans_copies_for_the_rate_and_partitions_for_memory_and_changes() -> None:
+    def grid(rate: int, subscriptions: int, changes: int = 0) -> tuple[int, int]:
+        done = ran("--rate", str(rate), "--subscriptions", str(subscriptions), "--changes", str(changes), "--json")
+        found = json.loads(done.stdout)["matcher_grid"]
+        return found["partitions"], found["copies"]
+
+    assert grid(100, 100_000) == (1, 1)
+    assert grid(100, 1_000_000) == (3, 1)
+    partitions, copies = grid(300_000, 100_000)
+    assert partitions == 1 < copies
+    partitions, copies = grid(100, 100_000, 100_000)
+    assert partitions > 1 == copies
 
 
 def test_what_is_missing_or_broken_is_named(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import pytest
 from autoscaler.controller import Controller, Memory, ResizeRequest
 from autoscaler.effectiveness import Block
 from autoscaler.explain import document, text_of
+from autoscaler.grid import Grid
 from autoscaler.policy import ScalingPolicy
 from autoscaler.signals import Signals
 from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
@@ -34,7 +35,7 @@ def test_planned_requested_observed() -> None:
     one = controller()
     assert one.tick(0, CALM) == []
     assert (one.planned, one.requested, one.observed["matcher"]) == ({}, {}, 2)
-    assert one.tick(1, BUSY) == [ResizeRequest({"matcher": 4})]
+    assert one.tick(1, BUSY) == [ResizeRequest({"matcher": 4}, grid=Grid(1, 4))]
     assert (one.planned, one.requested, one.observed["matcher"]) == ({"matcher": 4}, {"matcher": 4}, 2)
     one.accepted(7)
     assert one.tick(2, MOVING) == []
@@ -74,7 +75,7 @@ def test_other_sizes_may_be_tried_at_once() -> None:
     one.refused("the coordinator stops")
     assert one.tick(1, BUSY) == []
     assert one.tick(2, seen({"matcher": 2}, busy={"matcher": 1.0})) == []
-    assert one.tick(3, seen({"matcher": 3}, busy={"matcher": 0.9})) == [ResizeRequest({"matcher": 6})]
+    assert one.tick(3, seen({"matcher": 3}, busy={"matcher": 0.9})) == [ResizeRequest({"matcher": 6}, grid=Grid(1, 6))]
 
 
 def test_a_request_of_which_nothing_is_heard_is_given_up() -> None:
@@ -83,7 +84,9 @@ def test_a_request_of_which_nothing_is_heard_is_given_up() -> None:
     assert one.tick(600, msgspec.structs.replace(BUSY, interval_s=600.0)) == []
     assert one.tick(601, BUSY) == []
     assert one.entries(2)[0].reason == "its end was not reported within 600 s"
-    assert one.tick(700, msgspec.structs.replace(BUSY, interval_s=99.0)) == [ResizeRequest({"matcher": 4})]
+    assert one.tick(700, msgspec.structs.replace(BUSY, interval_s=99.0)) == [
+        ResizeRequest({"matcher": 4}, grid=Grid(1, 4))
+    ]
 
 
 def test_advise_asks_for_nothing_and_says_what_it_would() -> None:
@@ -178,7 +181,8 @@ def test_how_long_a_decision_has_stood_does_not_change_with_the_clock() -> None:
 
 
 def test_a_target_names_layers_as_the_coordinator_does() -> None:
-    assert ResizeRequest({"matcher": 4, "exit_point": 2}).arguments == {"matchers": 4, "exit_points": 2}
+    request = ResizeRequest({"matcher": 6, "exit_point": 2}, grid=Grid(2, 3))
+    assert request.arguments == {"matchers": 2, "matcher_copies": 3, "exit_points": 2}
     assert ResizeRequest({"access_point": 1}, "waves").arguments == {"access_points": 1, "strategy": "waves"}
 
 
@@ -258,9 +262,9 @@ policy city-air, auto; connection_point 1, access_point 1, matcher 2, exit_point
 
 2026-11-30 00:53:20 stays
 
-2026-11-30 00:53:32 matcher 2 -> 4; aborted (operation 12): matcher 3 did not start: no node has room
+2026-11-30 00:53:32 matcher 2 -> 4 (1 x 2 -> 1 x 4); aborted (operation 12): matcher 3 did not start: no node has room
   seen: 1,600 publications/s, delay 49.8 ms (budget left 80%), 0.08 -> 0.16 EUR/h
-  matcher 2 -> 4
+  matcher 2 -> 4 (1 x 2 -> 1 x 4)
     model      utilization 84% of 1,900/s, efficiency 0.95
     rests on   430 observations at 2 sizes, this one among them; off by about 4%
     proposal   utilization: 3.13, busiest matcher 94%, target 60%; model: 3 would be 59% busy

@@ -73,7 +73,7 @@ def test_a_step_is_no_matter_of_tolerance() -> None:
     from tests.unit.autoscaling import spread
 
     made = decider(policy(layers={"matcher": section | {"max_replicas": 20}}))
-    row = seen({"matcher": 15}, match={"matcher": spread(5, 9)})
+    row = seen({"matcher": 15}, match={"matcher": spread(5, 9)}, partitions=15)
     assert targets(made, (0, row)) == {"matcher": 16}
 
 
@@ -168,7 +168,9 @@ def node(host: str = "a", cores: float = 2.0, busy: float | None = 1.95, slices:
     [
         ([node()], {}, "the machine is busy for 1.95 of 2 cores, of it slices for 0.6, room for 0 more"),
         ([node(cores=4)], {"matcher": 4}, ""),  # 3.6 of them can be used
-        ([node(busy=1.0)], {"matcher": 3}, ""),
+        ([node(cores=4, busy=3.0, slices=2.1)], {"matcher": 3}, ""),
+        ([node(busy=1.0, slices=0.21)], {"matcher": 4}, ""),  # a busy slice takes a tenth of a core
+        ([node(busy=1.75, slices=0.21)], {"matcher": 3}, ""),
         (
             [node(), node("b", 4.0, 3.7, 0.1)],
             {},
@@ -429,9 +431,9 @@ def test_one_transition_moves_no_more_than_the_budget_of_disruption() -> None:
     row = seen({"matcher": 2, "access_point": 4}, busy={"matcher": 0.9, "access_point": 0.1})
     assert targets(decider(policy(guards=guards, layers=layers)), (0, row)) == {"matcher": 3}  # growth goes first
     share = {"warmup_s": 0, "disruption_budget": {"max_group_share": 0.25}}
-    idle = seen({"matcher": 8}, busy={"matcher": 0.05})
-    assert targets(decider(policy(guards=share)), (0, idle)) == {"matcher": 6}
-    assert targets(decider(policy(guards=share)), (0, seen({"matcher": 3}, busy={"matcher": 0.05}))) == {"matcher": 2}
+    for size, partitions, left in ((8, 8, 6), (3, 3, 2), (8, 1, 1)):  # removing a copy moves no key group
+        idle = seen({"matcher": size}, busy={"matcher": 0.05}, partitions=partitions)
+        assert targets(decider(policy(guards=share)), (0, idle)) == {"matcher": left}
 
 
 def test_in_an_excluded_period_only_an_slo_that_burns_acts() -> None:

@@ -78,7 +78,7 @@ class InVain:
         self.notes: list[str] = []
 
     def signals(self) -> Signals:
-        held = {} if self.held is None else {"held": {"matcher": self.held // self.size}}
+        held = {} if self.held is None else {"held": {"matcher": self.held}}
         return seen({"matcher": self.size}, busy={"matcher": 0.6}, publications_per_s=self.rate, **held)
 
     def run(self, seconds: int) -> None:
@@ -186,10 +186,11 @@ def test_what_was_learned_elsewhere_does_not_shorten_the_first_block() -> None:
 
 
 def overloaded(size: int, done: float, waiting: int) -> Signals:
-    """Matchers that are busy all the time and get so many publications a second done."""
+    """Copies that are busy all the time and together get so many publications a second done."""
     rows = seen({"matcher": size}, busy={"matcher": 1.0}, backlog={"matcher": waiting}, publications_per_s=5000.0)
     slices = tuple(
-        msgspec.structs.replace(one, publications_per_s=done) if one.layer == "matcher" else one for one in rows.slices
+        msgspec.structs.replace(one, publications_per_s=done / size) if one.layer == "matcher" else one
+        for one in rows.slices
     )
     return msgspec.structs.replace(rows, slices=slices)
 

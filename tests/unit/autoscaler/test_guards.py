@@ -115,7 +115,9 @@ def overloaded(size: int, done: float) -> Signals:
     return msgspec.structs.replace(rows, slices=slices)
 
 
-VALUES = [field.name for field in msgspec.structs.fields(SliceSignals) if field.name not in ("layer", "slot")]
+VALUES = [
+    field.name for field in msgspec.structs.fields(SliceSignals) if field.name not in ("layer", "slot", "partition")
+]
 
 
 @pytest.mark.parametrize("silent", [*VALUES, "publications_per_s of the cluster", "all"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import replace
 
 import pytest
@@ -65,6 +66,23 @@ def test_rates_are_by_the_slice_s_own_clock() -> None:
     assert found.publications_per_s == 400.0, "500 in 1.25 s"
     assert found.useful_share == 0.4
     assert second.interval_s == 1.3, "the coordinator's own"
+
+
+def test_copies_count_their_subscriptions_and_changes_once() -> None:
+    def grid(partitions: tuple[tuple[int, ...], ...]) -> Signals:
+        observer = Observer(1000)
+        for at_ms in (1000, 2000):
+            each = report(at_ms, subscriptions=70, changes=at_ms // 100)
+            signals = observer.signals(dataclasses.replace(observed(at_ms, m0=each, m1=each), partitions=partitions))
+        return signals
+
+    for partitions, count in (((), 2), (((0,), (1,)), 2), (((0, 1),), 1), (((0,),), 1)):  # the last: 1 is being filled
+        signals = grid(partitions)
+        assert (len(signals.partitions), signals.subscriptions, signals.changes_per_s) == (
+            count,
+            70 * count,
+            10 * count,
+        )
 
 
 def test_a_share_of_time_is_never_more_than_all_of_it() -> None:

@@ -32,6 +32,8 @@ def some(source: random.Random) -> Signals:
             useful_share=maybe(source.random()),
             backlog_messages=count(),
             backlog_bytes=count(),
+            partition=slot % 2,
+            changes_per_s=maybe(source.random() * 1e3),
             match_ms=Spread(5, 0.1, 0.5, 0.2) if source.random() < 0.5 else None,
             publications_per_s=maybe(source.random() * 1e5),
             notifications_per_s=maybe(source.random() * 1e5),
@@ -137,7 +139,10 @@ def test_a_recording_without_cores_is_an_earlier_one(tmp_path: Path) -> None:
     path = tmp_path / "earlier.parquet"
     table = table_of(row for at, one in given for row in rows_of(at, one))
     parquet.write_table(table.drop_columns(list(LATER)), path)
-    assert list(Recording(path)) == [(at, msgspec.structs.replace(one, cores=None, nodes=())) for at, one in given]
+    for (at, one), read in zip(given, Recording(path), strict=True):
+        slices = tuple(msgspec.structs.replace(part, partition=None, changes_per_s=None) for part in one.slices)
+        assert read == (at, msgspec.structs.replace(one, cores=None, nodes=(), slices=slices))
+        assert len(read[1].partitions) == one.sizes["matcher"], "each matcher is a partition"
 
 
 def test_what_is_no_recording_is_named(tmp_path: Path) -> None:

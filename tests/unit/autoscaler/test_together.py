@@ -107,10 +107,10 @@ def test_both_shrink_in_one_transition_and_not_one_before_the_other() -> None:
 def test_matchers_that_may_shrink_only_in_part_keep_their_exit_points() -> None:
     guards = {"warmup_s": 0, "disruption_budget": {"max_group_share": 0.25}}
     layers = {"matcher": layer(), "exit_point": layer(RATIO)}
-    row = seen({"matcher": 12, "exit_point": 3}, busy={"matcher": 0.05, "exit_point": 0.1})
+    row = seen({"matcher": 12, "exit_point": 3}, busy={"matcher": 0.05, "exit_point": 0.1}, partitions=12)
     decision = decider(policy(guards=guards, layers=layers)).decide(0, row)
     assert decision.targets == {"matcher": 9}
-    assert only(decision, "exit_point").why_not_less == "transition: one for every 4 of 9 matchers"
+    assert only(decision, "exit_point").why_not_less == "ratio asks for it: one for every 4 of 9 matchers"
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ def test_queue_shares_the_backlog() -> None:
 
 def test_memory_connections_and_ratio_are_sums_and_floors() -> None:
     memory = {"type": "memory", "target_per_replica": 400}
-    assert proposal(memory, seen({"matcher": 2}, held={"matcher": [500, 300]})).wanted == 2
+    assert proposal(memory, seen({"matcher": 2}, held={"matcher": [500, 300]}, partitions=2)).wanted == 2
     resident = {"type": "memory", "metric": "rss_bytes", "target_per_replica": 100}
     assert proposal(resident, seen(resident={"matcher": 150})).wanted == 1.5
     connections = {"type": "connections", "target_per_replica": 2000}
