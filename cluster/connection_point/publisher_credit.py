@@ -48,7 +48,8 @@ class PublisherCredit:
     """The credit of all clients.
 
     publishers: how many sessions have published. pool_bytes: unacknowledged payload of all sessions.
-    _budgets:   by user. A client without a user has one of its own, from its first refused publication on.
+    _budgets:   by user and rates, as one user's tokens may name different roles. A client without a user has one of
+                its own, from its first refused publication on.
     best:       the best standing.
     _held:      by key, the sessions that were told that they may send nothing for now.
     """
@@ -57,7 +58,7 @@ class PublisherCredit:
         self._shared = shared
         self.publishers = 0
         self.pool_bytes = 0
-        self._budgets: dict[str, PublishingBudget] = {}
+        self._budgets: dict[tuple[str, int | None, int | None], PublishingBudget] = {}
         self._held: dict[int, Session] = {}
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * shared.flow.publish_window
@@ -73,9 +74,7 @@ class PublisherCredit:
         own.earned_window = flow.publish_window if own.is_mqtt or session.is_condition else flow.publish_first_window
         if not session.knows_folds:
             own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
-        own.budget = self._budget(session)
-        if own.budget is not None:
-            own.budget.clients += 1
+        own.budget = self._join_budget(session) if session.permission.user else None
         told = self.renew(session)
         own.told_window_bytes = 0  # so that the client soon hears of its first acknowledgement
         return told
@@ -101,8 +100,9 @@ class PublisherCredit:
             window = min(window, STANDING_LEAST)
         budget = own.budget
         if budget is not None:
-            if session.permission.user and budget.limits is not session.permission.limits:
-                budget.limit(session.permission.limits, self._shared.now_ms)  # the role has changed
+            if session.permission.user and budget.rates != session.permission.limits.rates:
+                budget.clients -= 1  # the role has changed
+                budget = own.budget = self._join_budget(session)
             publications, size = budget.room(self._shared.now_ms)
             window = window if publications is None else min(window, publications)
             window_bytes = window_bytes if size is None else min(window_bytes, size)
@@ -180,17 +180,17 @@ class PublisherCredit:
 
     # Budgets --------------------------------------------------------------------------------------------------------
 
-    def _budget(self, session: Session) -> PublishingBudget | None:
-        """Return the budget of the client's user; None without one."""
-        permission = session.permission
-        if not permission.user:
-            return None
-        budget = self._budgets.get(permission.user)
+    def _join_budget(self, session: Session) -> PublishingBudget:
+        """Count the client among those that share its user's budget, and return that."""
+        limits = session.permission.limits
+        key = session.permission.user, *limits.rates
+        budget = self._budgets.get(key)
         if budget is None:
-            budget = self._budgets[permission.user] = PublishingBudget(permission.limits, self._shared.now_ms)
+            budget = self._budgets[key] = PublishingBudget(limits, self._shared.now_ms)
+        budget.clients += 1
         return budget
 
     def tidy(self) -> None:
         """Forget the budgets of users of which nothing is used; called now and then."""
-        for user in [user for user, budget in self._budgets.items() if budget.is_unused(self._shared.now_ms)]:
-            del self._budgets[user]
+        for key in [key for key, budget in self._budgets.items() if budget.is_unused(self._shared.now_ms)]:
+            del self._budgets[key]

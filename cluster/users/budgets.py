@@ -64,11 +64,7 @@ class PublishingBudget:
     def __init__(self, limits: Limits, now_ms: int) -> None:
         """limits: of the user's role. Refused publications are limited whatever it says."""
         self.clients = 0
-        self.limit(limits, now_ms)
-
-    def limit(self, limits: Limits, now_ms: int) -> None:
-        """Let other limits hold from here on."""
-        self.limits = limits
+        self.rates = limits.rates
         self._counts = limits.publications_per_s is not None
         rate = RATE if limits.publications_per_s is None else limits.publications_per_s
         self._publications = Bucket(rate, BURST_MS, now_ms)

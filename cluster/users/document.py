@@ -74,6 +74,11 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     conditions: Annotated[int, Meta(ge=0)] | None = 100
     filter_bytes: Positive | None = 32 << 20
 
+    @property
+    def rates(self) -> tuple[int | None, int | None]:
+        """The limits of publishing: `publications_per_s` and `bytes_per_s`."""
+        return self.publications_per_s, self.bytes_per_s
+
 
 UNLIMITED: Final = Limits(
     subscriptions=None,

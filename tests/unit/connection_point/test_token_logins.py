@@ -12,7 +12,7 @@ from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from tests.properties.mqtt_world import MqttWorld
 from tests.unit.connection_point.test_users import greeting, say
-from tests.unit.edge import NOW_US, Edge
+from tests.unit.edge import NOW_US, Edge, publish
 from tests.unit.mqtt import test_guest_wills
 from tests.unit.mqtt.test_timers import Scripted
 from tests.unit.users.test_tokens import ISSUER, keys, public, token
@@ -78,6 +78,20 @@ def test_logins_with_other_limits_do_not_refill_each_others_budget_for_filters(e
     parts.filter_work.spend(slow, 1_000_000)
     assert not parts.filter_work.must_wait(fast, None)
     assert parts.filter_work.must_wait(slow, None)
+
+
+def test_logins_with_other_rates_do_not_refill_each_others_budget_for_publishing(edge):
+    install(edge, district=Role(publish="all", limits=Limits(publications_per_s=5)))
+    (slow, session), _ = (login(edge, role, f"/{role}") for role in ROLES)
+    edge.say(slow, publish(1, 5))
+    login(edge, "operator", "/again")
+    credit = edge.machine.parts.publication_intake.credit
+    assert credit.renew(session)[0] == 0
+    edge.say(slow, frames.RenewToken(issued("operator")))
+    assert credit.renew(session)[0] > 5
+    edge.say(slow, frames.RenewToken(issued("district")))
+    edge.drain()  # the first renewal has used up its turn
+    assert credit.renew(session)[0] == 0
 
 
 def test_system_topics_follow_the_role_of_the_connection():
