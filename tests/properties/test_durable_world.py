@@ -519,7 +519,7 @@ def machine_of(world: World, peer: Peer) -> ConnectionPoint:
     return machine
 
 
-@pytest.mark.parametrize("seed", [*range(SEEDS), 52, 102, 315])
+@pytest.mark.parametrize("seed", [*range(SEEDS), 52, 102, 315, 10693])
 def test_a_random_history(seed: int) -> None:
     World(seed).run()
 

@@ -65,6 +65,7 @@ class Initial:
         self.live_has_gaps = False
         """After a change of context: what follows a live publication may have been matched with the old values."""
         self.parts: dict[int, PartialAnswer] = {}
+        self._ended = False
         self._live_from: dict[Origin, int] = {}
         self._given: dict[Origin, set[int]] = {}
         self._floors: dict[int, int] = {}
@@ -168,7 +169,7 @@ class Initial:
 
     def end(self) -> None:
         """Take note that an earlier incarnation had given everything."""
-        self.asking = True
+        self.asking = self._ended = True
         self.parts = {}
 
     # Live notifications --------------------------------------------------------------------------------------------
@@ -178,15 +179,17 @@ class Initial:
         given = self._given.get(origin)
         if given is not None and sequence in given:
             return False
-        if not self.over:
+        if not self._ended:  # not `over`: until the caller has seen that, a new view may have everyone asked again
             self._live_from.setdefault(origin, sequence)
         return True
 
     def prune(self, came: Any) -> bool:
         """Forget what can't come any more, as something later of its publisher came; tell whether anything is left.
 
+        Called once everything is given, and no connection point is asked again.
         came: origin -> the last sequence that came live to this connection point.
         """
+        self._ended = True
         for origin in list(self._given):
             last = came(origin)
             left = {sequence for sequence in self._given[origin] if sequence > last}

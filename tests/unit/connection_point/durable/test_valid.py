@@ -203,3 +203,14 @@ async def test_who_leaves_in_the_middle_is_owed_the_rest() -> None:
             assert [n for n, _ in got] == list(range(2, 1003))
             assert sum(again for _, again in got) <= 2
             await until(lambda: gauge(local, "durable_bytes") < 100)
+
+
+def test_what_comes_live_between_the_last_answer_and_a_new_view_is_not_given_too():
+    initial = Initial(0, b"")
+    initial.ask([0])
+    initial.found(0, [], None, ended=True)
+    assert initial.admits(P, 3)
+    initial.ask([0, 1])
+    initial.found(0, valid(3), (*P, 3), ended=True)
+    initial.found(1, [], None, ended=True)
+    assert initial.take(10, 1000) == ([], valid(3))
