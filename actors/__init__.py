@@ -15,6 +15,7 @@ In the order of reading:
     start.py                opens the ports of a slice or of the coordinator, and restores what is on disk
     session_store.py, store.py, output_writer.py
                             what connection points, the coordinator and exit points write to disk
+    full_disk.py            ... and how they wait when it is full
     exporter.py, discovery.py
                             metrics for Prometheus, and the list of where they are
 
