@@ -12,14 +12,24 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target
 from cluster.coordinator.waves import Waves
-from cluster.messages import ACCESS_POINT, DATA_LAYERS, Peer
-from cluster.view import KEY_GROUPS
+from cluster.messages import ACCESS_POINT, DATA_LAYERS, MATCHER, Peer
+from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, group_moves, moved_groups
 
 
 def sizes_of(config: Config) -> dict[str, int]:
     """Return how many slices of each layer the configuration asks for, named as in `scale`."""
     return {name: getattr(config.layers, name) for name in (*PLURALS, COPIES)}
+
+
+def _names_matchers(request: dict[str, Any]) -> bool:
+    return "matchers" in request or COPIES in request
+
+
+def _serving_only(target: Target, view: View) -> Target:
+    """Return the target with those matchers alone that are in serving copies of the view."""
+    grid = [view.copies[index].matchers for index in view.serving]
+    return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
 
 class ScaleRequests:
@@ -43,7 +53,7 @@ class ScaleRequests:
             raise TargetError(f"lost: {', '.join(lost)}; the cluster can change its size when they are back")
         owners = shared.in_force.owners
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
-        if shared.memory.repair is not None:
+        if shared.memory.repair is not None and _names_matchers(arguments):
             shared.memory.repair = wanted.shape
         operation = self._operations.begin(wanted, strategy, minimum)
         self._waves.begin()
@@ -87,11 +97,14 @@ class ScaleRequests:
         }
 
     def abort(self) -> dict[str, Any]:
-        """Give up the operation that is under way."""
+        """Give up the operation that is under way, or the repair that waits for its next try."""
+        memory = self._shared.memory
+        if memory.repair is not None and not self._operations.running:
+            self._operations.begin(memory.target, memory.strategy, 0)  # so that the history shows the end of the repair
         operation = self._operations.present
         if operation is None or not self._operations.running:
             raise TargetError("there is nothing to abort: no operation is running")
-        self._shared.memory.repair = None
+        memory.repair = None
         transition = self._shared.transition
         if transition is not None and transition.decided:
             # This step is decided and goes on to its end; it is the last one.
@@ -116,9 +129,14 @@ class ScaleRequests:
         replaced = arguments.get("replace") or []
         if not counts and not replaced:
             raise TargetError("the request names no layer; expected for example matchers=3")
+        present = shared.memory.target
         if shared.memory.repair is not None:
-            counts = dict(zip(("matchers", COPIES), shared.memory.repair, strict=True)) | counts
-        wanted = wanted_target(shared.memory.target, counts, replaced, self._taken_slots())
+            if _names_matchers(counts):
+                counts = dict(zip(("matchers", COPIES), shared.memory.repair, strict=True)) | counts
+            elif not self._operations.running:
+                # The repair waits for its next try. If it keeps failing, other layers must still be able to change.
+                present = _serving_only(present, shared.in_force)
+        wanted = wanted_target(present, counts, replaced, self._taken_slots())
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Parked changes of one client could be let go by two access points, in any order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")

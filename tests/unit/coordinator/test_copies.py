@@ -197,15 +197,34 @@ def test_the_operator_can_end_a_repair(command, arguments):
     assert control.machine.calm
 
 
-def test_a_request_for_another_layer_does_not_end_a_repair():
+def failing_repair():
     control = served()
     control.silent.add(M1)
     control.die(M1)
     control.settle()
     fail_to_start(control, M1)
+    return control
+
+
+def test_a_failing_repair_neither_blocks_other_layers_nor_is_ended_by_them():
+    control = failing_repair()
+    number = control.ask("scale", exit_points=2)["operation"]
+    control.settle()
+    assert (control.machine.operation(number).state, control.slots(EXIT_POINT)) == ("done", [0, 1])
     control.silent.clear()
-    scaled(control, exit_points=2)
+    control.pass_ms(2000)
+    control.settle()
     assert partitions(control) == ((0, 1),)
+
+
+def test_a_repair_can_be_aborted_between_two_tries():
+    control = failing_repair()
+    control.ask("abort")
+    control.silent.clear()
+    control.pass_ms(2000)
+    control.settle()
+    assert (partitions(control), control.operation()["reason"]) == (((0,),), "by the operator")
+    assert "nothing to abort" in control.refused("abort")
 
 
 def test_a_data_directory_that_names_no_copies_keeps_the_sizes_it_was_scaled_to():
