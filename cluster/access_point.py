@@ -1,10 +1,15 @@
 """The access point: sends publications to one copy of the matchers and subscriptions to their holders.
 
-A batch goes to every matcher of the serving copy that has been sent the fewest publications, so even a single publisher
-uses all copies. A change of a subscription goes to its holder in every copy, and is confirmed when all have it. Each
-batch carries all that the later layers need: the epoch, the matchers that must answer, and for each run its exit point
-and a sequence without gaps for (access point, epoch, exit point). So no later layer counts answers against a number
-that could change meanwhile, as the threshold of the E-SilboPS paper (section 5) does.
+A batch goes to every matcher of one copy. A change of a subscription goes to its holder in every copy, and is confirmed
+when all have it. Each batch carries all that the later layers need: the epoch, the matchers that must answer, and for
+each run its exit point and a sequence without gaps for (access point, epoch, exit point). So no later layer counts
+answers against a number that could change meanwhile, as the threshold of the E-SilboPS paper (section 5) does.
+
+Which copy: a subscription must begin at one point in each publisher's stream, or its subscriber would see gaps. The
+only access point of a cluster sends changes and batches to all copies in the same order, so it gives each batch to the
+copy that has had the fewest publications, and a single publisher uses all copies. A change from another access point
+reaches the copies at different points of this one's stream. With several access points, therefore, each client's
+publications keep to one copy (`routing.copy_of`).
 
 Order: a client's messages come on one lane and leave on one lane to each matcher. A changed subscription closes the
 batch that is being gathered, so it cannot overtake publications.
@@ -30,8 +35,7 @@ it sends that again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 from cluster.config import Config
 from cluster.messages import (
@@ -73,8 +77,8 @@ from cluster.messages import (
     Switch,
 )
 from cluster.view import View, view_of
-from cluster.view.routing import exit_point_of
-from cluster.wire.columns import u32
+from cluster.view.routing import copy_of, exit_point_of
+from cluster.wire.columns import starts, u32
 
 
 class AccessPoint:
@@ -187,16 +191,10 @@ class AccessPoint:
         if view is not self._gathered_view:
             self._send_batch()
             self._gathered_view = view
-            assert view is not None, "a publication before a view"
-            # Of equal loads the first wins. Access points begin with different copies, or they would move in step.
-            first = self._slot % len(view.serving)
-            self._copy_loads = dict.fromkeys([*view.serving[first:], *view.serving[:first]], 0)
-        # A connection point sends all that it has in one message, which must not all go to one copy.
-        for part in _split(message, self._batch_publications) if len(self._copy_loads) > 1 else (message,):
-            self._gathered.append(part)
-            self._gathered_count += len(part.lengths) // 4
-            if self._gathered_count >= self._batch_publications:
-                self._send_batch()
+        self._gathered.append(message)
+        self._gathered_count += len(message.lengths) // 4
+        if self._gathered_count >= self._batch_publications:
+            self._send_batch()
 
     def _view_for(self, connection_point: int) -> View | None:
         """Return the view that the connection point's traffic is of at the moment."""
@@ -216,22 +214,47 @@ class AccessPoint:
         view = self._gathered_view
         assert view is not None, "a publication before a view"
         self._gathered = []
-        count, self._gathered_count = self._gathered_count, 0
-        if len(gathered) == 1:
-            runs, lengths, payload = gathered[0].runs, gathered[0].lengths, gathered[0].payload
+        self._gathered_count = 0
+        message = gathered[0] if len(gathered) == 1 else _joined(gathered)
+        if len(view.serving) == 1:
+            self._send_to_copy(view, view.serving[0], message)
+        elif self._is_only_access_point():
+            # A connection point sends all that it has in one message, which must not all go to one copy.
+            for part in _split(message, self._batch_publications):
+                self._send_to_copy(view, self._least_loaded(view, len(part.lengths) // 4), part)
         else:
-            runs = [run for message in gathered for run in message.runs]
-            lengths = b"".join([message.lengths for message in gathered])
-            payload = b"".join([message.payload for message in gathered])
-        exit_points, exit_sequences = self._number(view, runs)
+            copies = [copy_of(view, self._slot, run.client) for run in message.runs]
+            for index, part in _by_copy(message, copies).items():
+                self._send_to_copy(view, index, part)
+
+    def _is_only_access_point(self) -> bool:
+        """Return whether every change of a subscription passes here, also in the view that is being prepared."""
+        return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
+
+    def _least_loaded(self, view: View, count: int) -> int:
+        """Return the serving copy that has had the fewest publications, and count so many more for it."""
+        if tuple(self._copy_loads) != view.serving:
+            self._copy_loads = dict.fromkeys(view.serving, 0)
         index = min(self._copy_loads, key=self._copy_loads.__getitem__)
         self._copy_loads[index] += count
-        copy = view.copies[index]
+        return index
+
+    def _send_to_copy(self, view: View, index: int, message: Publications) -> None:
+        runs, lengths, copy = message.runs, message.lengths, view.copies[index]
+        exit_points, exit_sequences = self._number(view, runs)
         batch = Batch(
-            view.epoch, copy.matchers, self._sequence, runs, exit_points, exit_sequences, lengths, payload, index
+            view.epoch,
+            copy.matchers,
+            self._sequence,
+            runs,
+            exit_points,
+            exit_sequences,
+            lengths,
+            message.payload,
+            index,
         )
-        self._sequence += count
-        self.counters["publications"] += count
+        self._sequence += len(lengths) // 4
+        self.counters["publications"] += len(lengths) // 4
         self.counters["batches"] += 1
         self._out.append(Broadcast(copy.peers, batch))
 
@@ -418,15 +441,45 @@ class AccessPoint:
             self._publications(peer, message)
 
 
-def _split(message: Publications, size: int) -> Iterator[Publications]:
-    """Yield the message in parts of whole runs. Each part but the last has at least `size` publications."""
-    lengths = u32(message.lengths)
-    first_run = first = end = offset = 0
-    for next_run, run in enumerate(message.runs[:-1] if len(lengths) > size else (), start=1):
-        end += run.count
-        if end - first >= size:
-            stop = offset + int(lengths[first:end].sum())
-            runs = message.runs[first_run:next_run]
-            yield Publications(runs, message.lengths[4 * first : 4 * end], message.payload[offset:stop])
-            first_run, first, offset = next_run, end, stop
-    yield Publications(message.runs[first_run:], message.lengths[4 * first :], message.payload[offset:])
+def _joined(messages: list[Publications]) -> Publications:
+    return Publications(
+        [run for message in messages for run in message.runs],
+        b"".join([message.lengths for message in messages]),
+        b"".join([message.payload for message in messages]),
+    )
+
+
+def _cut(message: Publications, ends: list[int]) -> list[Publications]:
+    """Return the message in parts that end before these runs; the last of `ends` is the number of runs."""
+    if len(ends) == 1:
+        return [message]
+    firsts = list(accumulate([run.count for run in message.runs], initial=0))
+    offsets = starts(u32(message.lengths))[firsts].tolist()
+    return [
+        Publications(
+            message.runs[begin:end],
+            message.lengths[4 * firsts[begin] : 4 * firsts[end]],
+            message.payload[offsets[begin] : offsets[end]],
+        )
+        for begin, end in pairwise([0, *ends])
+    ]
+
+
+def _split(message: Publications, size: int) -> list[Publications]:
+    """Return the message in parts of whole runs. Each part but the last has at least `size` publications."""
+    ends, count = [], 0
+    for end, run in enumerate(message.runs[:-1] if len(message.lengths) // 4 > size else (), start=1):
+        count += run.count
+        if count >= size:
+            ends.append(end)
+            count = 0
+    return _cut(message, [*ends, len(message.runs)])
+
+
+def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
+    """Return the runs of each copy, in their order. copies: the copy of each run."""
+    ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
+    parts: defaultdict[int, list[Publications]] = defaultdict(list)
+    for end, part in zip(ends, _cut(message, ends), strict=True):
+        parts[copies[end - 1]].append(part)
+    return {index: _joined(own) for index, own in parts.items()}

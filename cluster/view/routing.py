@@ -8,6 +8,7 @@ sends the publications that match nothing.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
@@ -18,6 +19,18 @@ from cluster.view.view import View
 def access_point_of(view: View, client: int) -> int:
     """Return the slot of the access point that admits the client's traffic."""
     return view.access_points[client % len(view.access_points)]
+
+
+def copy_of(view: View, access_point: int, client: int) -> int:
+    """Return the index of the copy that matches a client's publications in a view with several access points.
+
+    Each access point has an equal stretch of the serving copies, so that its batches are cut into few parts. Fibonacci
+    hashing spreads consecutive clients evenly over that stretch.
+    """
+    count = len(view.access_points)
+    within = (client // count * 0x9E3779B9) & 0xFFFFFFFF
+    position = bisect_left(view.access_points, access_point) % count << 32 | within
+    return view.serving[position * len(view.serving) // count >> 32]
 
 
 @lru_cache(maxsize=65536)

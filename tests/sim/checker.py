@@ -171,6 +171,27 @@ def check_served(
             )
 
 
+def check_no_gap(session: Session, publications: list[Publication]) -> None:
+    """Check that a subscription, once it has got a publication, gets all later ones of that publisher that match.
+
+    For runs without view changes and recoveries; of subscriptions that have one filter and lose nothing.
+    """
+    begun: set[tuple[int, Client]] = set()
+    for publication in publications:
+        got = session.received.get(publication.number)
+        for number, history in session.histories.items():
+            key = number, publication.publisher
+            if got is not None and number in got.numbers:
+                begun.add(key)
+            elif key in begun and len(history) == 2 and publication.transmissions == 1:
+                later = (one.publication for one in session.received.values() if number in one.numbers)
+                gap = any(one.publisher is key[1] and one.sequence > publication.sequence for one in later)
+                require(
+                    not gap or session.dropped > 0 or not _holds(history[-1], publication),
+                    f"{session.name()}: subscription {number} has a gap at #{publication.number}",
+                )
+
+
 def _given(session: Session, number: int, publication: Publication) -> bool:
     served = session.served.get(number)
     return served is not None and publication.number in served.got

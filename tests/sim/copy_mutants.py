@@ -43,6 +43,11 @@ def confirmed_by_one_copy(replace: Replace) -> None:
     replace(AccessPoint, "_applied", applied)
 
 
+@mutant("each of several access points spreads a publisher over the copies", seeds=300, scenario="still+copies")
+def publisher_not_kept_to_a_copy(replace: Replace) -> None:
+    replace(AccessPoint, "_is_only_access_point", lambda self: True)
+
+
 @mutant("the exit point releases the answers of the copies as they arrive", seeds=10, scenario="still+copies")
 def copies_overtake(replace: Replace) -> None:
     def advance(self: ExitPoint, key: tuple[int, int]) -> None:

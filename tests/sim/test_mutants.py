@@ -59,6 +59,7 @@ KNOWN = {
     "owed-stays-behind": 2,
     "pending-not-handed-over": 1,
     "publications-lost": 3,
+    "publisher-not-kept-to-a-copy": 103,
     "reading-before-what-is-due": 1,
     "requests-not-waited": 17,
     "restart-untold": 2,

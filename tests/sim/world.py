@@ -792,6 +792,8 @@ class World:
         for client in self.clients:
             for session in client.sessions:
                 checker.check_session(session, self.publications, now)
+                if not (self.plan.scaling or self._recovered or self.plan.users or self.plan.validity):
+                    checker.check_no_gap(session, self.publications)
                 dated = not self._gauge("connection_point", "valid_handed_over")
                 checker.check_served(session, self.publications, dated=dated, found=written)
                 registers.check_served(session, self.publications, self.clients)

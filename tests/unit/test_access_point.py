@@ -38,7 +38,8 @@ from cluster.messages import (
 )
 from cluster.view import View, first_view
 from cluster.view.routing import exit_point_of
-from tests.unit.views import grid_view
+from cluster.wire.columns import UINT32, cut, pack, unpack
+from tests.unit.views import grid_view, prepare
 
 EDGE = Peer(CONNECTION_POINT, 0)
 OTHER_EDGE = Peer(CONNECTION_POINT, 3)
@@ -240,6 +241,27 @@ def test_a_large_message_of_one_publisher_is_spread_over_the_copies() -> None:
         ]
     )
     assert b"".join(one.lengths for one in batches) == message.lengths
+
+
+@pytest.mark.parametrize("prepared", [False, True])
+def test_with_another_access_point_each_client_keeps_to_one_copy(prepared: bool) -> None:
+    grid = [[0], [1], [2], [3]]
+    two = grid_view(grid, 2, access_points=(4, 5))
+    machine = access_point(grid_view(grid, access_points=(4,)) if prepared else two)
+    if prepared:
+        machine.handle(Received(COORDINATOR_PEER, prepare(two)))
+    got: dict[int, list[tuple[int, int]]] = {client: [] for client in range(0, 16, 2)}
+    for first in (1, 3):
+        runs = [Run(f"p{client}", 1, client, first + at, 1, 99) for at in (0, 1) for client in got]
+        payload = b"".join(bytes([run.client]) * run.first_sequence for run in runs)
+        machine.handle(Received(EDGE, Publications(runs, pack(UINT32, [run.first_sequence for run in runs]), payload)))
+        for one in machine.handle(Drained()):
+            batch = one.message
+            for run, own in zip(batch.runs, cut(batch.payload, unpack(UINT32, batch.lengths)), strict=True):
+                assert own == bytes([run.client]) * run.first_sequence
+                got[run.client].append((run.first_sequence, batch.copy))
+    assert all(seen == [(sequence, seen[0][1]) for sequence in (1, 2, 3, 4)] for seen in got.values())
+    assert len({seen[0][1] for seen in got.values()}) > 1
 
 
 def test_a_change_is_confirmed_when_every_copy_has_it() -> None:

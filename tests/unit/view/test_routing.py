@@ -6,9 +6,12 @@ import subprocess
 import sys
 from collections import Counter
 
+import pytest
+
 from cluster.messages import ACCESS_POINT, DATA_LAYERS, Member, client_key
 from cluster.view import first_view
-from cluster.view.routing import access_point_of, exit_point_of, teller_of
+from cluster.view.routing import access_point_of, copy_of, exit_point_of, teller_of
+from tests.unit.views import grid_view
 
 
 def view_with(access_points: tuple[int, ...]) -> object:
@@ -58,3 +61,11 @@ def test_matchers_take_turns_in_showing_everything_whatever_size_batches_have() 
         told = Counter(teller_of([1, 4, 6], 1 + size * number) for number in range(3000))
         assert sorted(told) == [1, 4, 6]
         assert max(told.values()) < 1.2 * min(told.values()), (size, told)
+
+
+@pytest.mark.parametrize(("access_points", "copies"), [(2, 2), (2, 3), (3, 2), (2, 8), (8, 8)])
+def test_clients_are_spread_evenly_over_the_copies(access_points: int, copies: int) -> None:
+    made = grid_view([[slot] for slot in range(copies)], access_points=range(access_points))
+    counts = Counter(copy_of(made, access_point_of(made, client), client) for client in range(7 << 32, (7 << 32) + 240))
+    assert len(counts) == copies
+    assert max(counts.values()) <= 1.1 * 240 / copies
