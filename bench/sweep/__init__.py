@@ -16,6 +16,7 @@ There are two methods:
                saturated, and the rate of acknowledgements is measured. With too few cores each slice is throttled to
                the same share of one (`bench/throttle.py`), and the rate is divided by that share. A result counts only
                if the busiest slice has used its share (`saturated`); otherwise the machine or the load was the limit.
+               Ticks and heartbeats are not slowed down, so a small share understates capacity.
 
 The default is `processes` if the machine has a core for each slice, and `projected` otherwise.
 
@@ -23,10 +24,10 @@ All sizes are started first. They then take turns, one round each, so that a bus
 round warms up; the others give the median and range. After every round each subscriber's notifications are compared
 with a brute-force scan of the filters: order, subscriptions and payloads.
 
-Speed-up S is relative to the first size, and p is the ratio of the numbers of slices. Efficiency is S / p, and the
-Karp-Flatt serial fraction is (1/S - 1/p) / (1 - 1/p). `--plot` draws figures 7 to 12 of the E-SilboPS paper; give
-several `--subscriptions` for it. `--baseline DIR` measures another checkout in the same turns. If that checkout has no
-matcher copies, a plain third number is partitions.
+Speed-up S is relative to the first size, and p is the greatest factor by which a layer has grown: 8 for both 1-1-8-1
+and 8-8-8-8. Efficiency is S / p, and the Karp-Flatt serial fraction is (1/S - 1/p) / (1 - 1/p). `--plot` draws figures
+7 to 12 of the E-SilboPS paper; give several `--subscriptions` for it. `--baseline DIR` measures another checkout in the
+same turns. If that checkout has no matcher copies, a plain third number is partitions.
 
     size       the notation of sizes
     load       filters, publications and the expected hits

@@ -32,8 +32,8 @@ def draw(document: Mapping[str, Any], path: Path) -> None:
     _by_matchers(axes[3], sweeps, sizes)
     axes[3].set(title="Figure 10: speed-up by matchers", xlabel="matcher processes", ylabel="speed-up")
     _by_size(axes[4], sweeps, sizes, "efficiency")
-    axes[4].set(title="Figure 11: efficiency", ylabel="speed-up / growth in slices")
-    _by_size(axes[5], sweeps, [size for size in sizes if size.slices > sizes[0].slices], "karp_flatt")
+    axes[4].set(title="Figure 11: efficiency", ylabel="speed-up / greatest growth of a layer")
+    _by_size(axes[5], sweeps, [size for size in sizes if size.growth(sizes[0]) > 1], "karp_flatt")
     axes[5].set(title="Figure 12: Karp-Flatt metric", ylabel="serial fraction")
     for panel in axes:
         panel.grid(alpha=0.3)

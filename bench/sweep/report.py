@@ -26,7 +26,7 @@ def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
     for size, own in rounds.items():
         rates = [one.publications_per_second for one in own]
         layer_us = {layer: median(one.layer_us[layer] for one in own) for layer in DATA_LAYERS}
-        speedup, growth = median(rates) / base, size.slices / first.slices
+        speedup, growth = median(rates) / base, size.growth(first)
         serial = karp_flatt(speedup, growth)
         utilisation = median(one.publications_per_second * max(one.layer_us.values()) / 1e6 for one in own)
         results[size.name] = {

@@ -24,6 +24,15 @@ class Size(NamedTuple):
         """Matcher processes."""
         return self.partitions * self.copies
 
+    def growth(self, smaller: Size) -> float:
+        """Return the greatest factor by which a layer is larger than in `smaller`: the ideal speed-up."""
+        return max(
+            self.connection_points / smaller.connection_points,
+            self.access_points / smaller.access_points,
+            self.matchers / smaller.matchers,
+            self.exit_points / smaller.exit_points,
+        )
+
     @property
     def slices(self) -> int:
         """Processes of all four layers."""

@@ -119,6 +119,7 @@ def test_results_table_and_plot(tmp_path):
     first, grown = results["1-1-1-1"], results["4-4-4-4"]
     assert (first["publications_per_second"], first["range"], first["against_baseline"]) == (100, [90, 500], 2)
     assert (grown["speedup"], grown["efficiency"], grown["karp_flatt"]) == (2.5, 0.625, 0.2)
+    assert results["1-1-1-2"]["efficiency"] == 0.5
     assert grown["limiting_layer"] == "matcher"
     sweeps = {"10": {"sizes": results, "baseline": baseline}, "100": {"sizes": results}}
     document = {"workload": "geofence", "result": "projected", "sizes": results, "by_subscriptions": sweeps}
