@@ -38,6 +38,11 @@ def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Every session gets every publication, so the publications' columns stay as they are."""
     size = len(message.run)
     used, chosen = list(range(len(names))), range(size // 4)
+    if len(message.sessions) == 4:
+        hits = message.matches, message.numbers
+        chunk = Chunk(names, message.run, message.sequence, message.lengths, *hits, message.payload)
+        yield int.from_bytes(message.sessions, "little"), chunk, used, chosen
+        return
     has_single_hits = len(message.numbers) == len(message.matches)
     begin = first = 0
     for number in unpack(UINT32, message.sessions):
