@@ -26,7 +26,7 @@ def draw(document: Mapping[str, Any], path: Path) -> None:
     _by_subscriptions(axes[0], sweeps, sizes, "publications_per_second")
     axes[0].set(title="Figure 7: throughput", ylabel="publications a second", yscale="log")
     _by_exit_points(axes[1], sweeps, sizes)
-    axes[1].set(title="Figure 8: speed-up with more exit points (filled) and fewer (empty)", ylabel="speed-up")
+    axes[1].set(title="Figure 8: more exit points (filled) against fewer", ylabel="speed-up")
     _by_subscriptions(axes[2], sweeps, sizes, "speedup")
     axes[2].set(title="Figure 9: speed-up", ylabel=f"speed-up over {sizes[0].name}")
     _by_matchers(axes[3], sweeps, sizes)
