@@ -232,14 +232,11 @@ def test_a_large_message_of_one_publisher_is_spread_over_the_copies() -> None:
     message = Publications(runs, struct.pack("<8I", 1, 2, 1, 1, 3, 1, 1, 2), b"abbcdeeefghh")
     out = [*machine.handle(Received(EDGE, message)), *machine.handle(Drained())]
     batches = [one.message for one in out]
-    assert (
-        [(one.expect, one.runs, one.exit_sequences, one.payload) for one in batches]
-        == [
-            ([1], runs[:2], [1, 3], b"abbcd"),  # each access point begins with another copy: slot 4 of three
-            ([2], runs[2:3], [5], b"eeefg"),
-            ([0], runs[3:], [8], b"hh"),
-        ]
-    )
+    assert [(one.expect, one.runs, one.exit_sequences, one.payload) for one in batches] == [
+        ([0], runs[:2], [1, 3], b"abbcd"),
+        ([1], runs[2:3], [5], b"eeefg"),
+        ([2], runs[3:], [8], b"hh"),
+    ]
     assert b"".join(one.lengths for one in batches) == message.lengths
 
 
