@@ -23,6 +23,7 @@ In the order of reading:
     coordinator.py          the Ray actor of the coordinator; succession.py and standby.py: another one takes over
     active_coordinator.py   what the coordinator's process runs: the machine, supervisor.py, the autoscaler
     launch.py               starts a whole cluster and stops it; obstacles.py finds what would prevent that
+    local_ray.py            starts Ray on loopback; process_table.py finds processes and their listening sockets
 
     run_files.py, asking.py how commands find a running cluster, and ask its coordinator
     cli.py, commands/       the command `kittiwake`, a file for each command

@@ -132,7 +132,7 @@ async def _launched(
     ray: Any, config: Config, fresh: bool, policy: ScalingPolicy | None, users: UsersFile, progress: StepProgress
 ) -> AsyncIterator[Broker]:
     own = config.ray.address is None
-    local = await _init_ray(ray, config)
+    await _init_ray(ray, config)
     actors: list[Any] = []
     up = False
     keeping: asyncio.Task[None] | None = None
@@ -145,8 +145,6 @@ async def _launched(
             raise KittiwakeError(f"{what} while {progress.what}") from error
         await joining
         up = True
-        if local is not None:
-            local.forward_logs()
         keeping = asyncio.create_task(users.keep(broker.admin))
         yield broker
     finally:
@@ -219,19 +217,17 @@ def prepare_environment() -> None:
     os.environ.setdefault("RAY_worker_niceness", "0")
 
 
-async def _init_ray(ray: Any, config: Config) -> LocalRay | None:
-    """Start Ray, or connect to the one configured; return the one started. It blocks the loop; signals end it."""
+async def _init_ray(ray: Any, config: Config) -> None:
+    """Start Ray, or connect to the one configured. It blocks the loop; signals end it."""
     options: dict[str, Any] = {
         "namespace": f"kittiwake-{config.name}",
         "logging_level": "warning",
         "configure_logging": True,
         "log_to_driver": True,
     }
-    local = None
     try:
         if config.ray.address is None:
-            local = LocalRay(ray)
-            local.start(**options)
+            LocalRay(ray).start(**options)
         else:
             interrupting.call(lambda: ray.init(address=config.ray.address, **options))
     except interrupting.BrokenOff as signal:
@@ -243,7 +239,6 @@ async def _init_ray(ray: Any, config: Config) -> LocalRay | None:
     token = Path("~/.ray/auth_token").expanduser()
     if token.exists() and token.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         token.chmod(0o600)  # some versions of Ray leave it readable by others
-    return local
 
 
 async def _start(

@@ -1,11 +1,13 @@
-"""Starts Ray for one cluster on this machine: on loopback, silent, with no more processes than the cluster needs.
+"""Starts Ray for one cluster on this machine: on loopback only, and without its dashboard process.
 
-What is left out cannot be switched off by Ray's options: the dashboard's server, for which `ray.init` waits, and the
-monitor that adds nodes. So `ray.init` is given a node that starts neither. The process that brings the log lines of
-workers here is started once the cluster is up (`LocalRay.forward_logs`); it reads them from their beginning.
+Ray has no options for what follows, so these private names are replaced during `ray.init`. `pyproject.toml` therefore
+caps Ray at the tested version. If a name is missing, the start fails; it never goes on without the replacement.
 
-This replaces names inside of Ray. Where a version of Ray lacks one, it starts in its usual way, which takes longer and
-prints more.
+    ENABLE_RAY_CLUSTER     Ray would replace loopback by the machine's address, and listen on all interfaces
+    Node.start_api_server  the dashboard process queries the cloud metadata address, even with `include_dashboard=False`
+                           and usage statistics turned off
+    Node.__init__          gives access to the node's processes, to check them and to end those of a failed start
+    services.get_node      if the raylet dies while it starts, Ray would wait 30 s for it and ignore signals
 """
 
 from __future__ import annotations
@@ -16,13 +18,16 @@ import logging
 import os
 import secrets
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from actors import interrupting
+from actors.process_table import Listener, listeners, with_descendants
 from cluster.errors import KittiwakeError
+from cluster.loopback import is_loopback
 
 LOOPBACK = "127.0.0.1"
 SETTINGS = {
@@ -42,8 +47,6 @@ NODE_S = 30.0
 """How long Ray's node may take to make itself known."""
 RAYLET = "raylet"
 """What Ray calls its node's main process."""
-LEFT_OUT = ("start_api_server", "start_monitor", "start_log_monitor")
-"""Methods of Ray's node that start a process each."""
 
 log = logging.getLogger("kittiwake")
 
@@ -58,42 +61,47 @@ class LocalRay:
     def start(self, **options: Any) -> None:
         """Start Ray and connect to it. options: further ones of `ray.init`.
 
-        Raises: what `ray.init` raises, and BrokenOff when a signal comes meanwhile; then no process of Ray is left.
+        Raises: what `ray.init` raises; BrokenOff when a signal comes meanwhile; KittiwakeError if Ray listens beyond
+        loopback. In each case no process of Ray is left.
         """
-        from ray._private import node, ray_constants, services, utils, worker
-
         _have_token()
+        own = set(listeners([os.getpid()]))
+        try:
+            interrupting.call(lambda: self._patched_init(options))
+            self._check_loopback(own)
+        except BaseException:
+            self._end_processes()
+            raise
+
+    def _patched_init(self, options: dict[str, Any]) -> None:
+        from ray._private import node, ray_constants, services
+
         kind: Any = node.Node
-        original: Any = getattr(services, "get_node", None)
+        ray_create = kind.__init__
+        ray_get_node: Any = services.get_node
+        on_sigterm = signal.getsignal(signal.SIGTERM)
 
-        def remember(this: Any, *arguments: Any, **options: Any) -> None:
+        def create(this: Any, *arguments: Any, **keywords: Any) -> None:
             self._nodes.append(this)
-            kind.__init__(this, *arguments, **options)
+            if threading.current_thread() is threading.main_thread():
+                signal.signal(signal.SIGTERM, on_sigterm)  # Ray has just set a handler that exits at once
+            ray_create(this, *arguments, **keywords)
+            # Ray connects next. A process that is interrupted while it does so crashes when it ends.
+            connecting.enter_context(interrupting.held())
 
-        def get_node(address: str, *arguments: Any) -> Any:
+        def get_node(address: str, *arguments: Any, **keywords: Any) -> Any:
             _wait_for_node(address, self._ended)
-            return original(address, *arguments)
+            return ray_get_node(address, *arguments, **keywords)
 
-        def connect(*arguments: Any, **options: Any) -> Any:
-            with interrupting.held():  # a process that is interrupted while it connects crashes when it ends
-                return connects(*arguments, **options)
-
-        connects: Any = getattr(worker, "connect", None)
-        lean = type("Node", (kind,), {**dict.fromkeys(LEFT_OUT, _nothing), "__init__": remember})
         with (
-            # With this flag Ray would replace loopback by the machine's own address, and listen on all its addresses.
+            without_dashboard(),
             _replaced(ray_constants, "ENABLE_RAY_CLUSTER", False),
-            _replaced(node, "Node", lean),
+            _replaced(kind, "__init__", create),
             _replaced(services, "get_node", get_node),
-            _replaced(worker, "connect", connect),
-            _replaced(utils, "set_sigterm_handler", _nothing),  # it ends the process, and leaves the cluster behind
             _environment(SETTINGS),
+            contextlib.ExitStack() as connecting,
         ):
-            try:
-                interrupting.call(lambda: self._init(options))
-            except BaseException:
-                self._end_processes()
-                raise
+            self._init(options)
 
     def _init(self, options: dict[str, Any]) -> None:
         self._ray.init(
@@ -104,6 +112,25 @@ class LocalRay:
             object_store_memory=80 << 20,
             **options,
         )
+
+    def _check_loopback(self, own: set[Listener]) -> None:
+        """Raise KittiwakeError if other machines can reach Ray. own: where this process listened before the start."""
+        found = set(listeners([os.getpid(), *with_descendants(self._pids())]))
+        # A child may have inherited a socket of this process.
+        addresses = {(one.host, one.port) for one in found} - {(one.host, one.port) for one in own}
+        exposed = [f"{host} port {port}" for host, port in sorted(addresses) if not is_loopback(host)]
+        # The node's address is where its workers will listen, and all that can be checked without /proc.
+        exposed += [host for node in self._ray.nodes() if not is_loopback(host := node["NodeManagerAddress"])]
+        if exposed:
+            raise KittiwakeError(
+                f"Ray {self._ray.__version__} listens beyond loopback ({', '.join(exposed)}), so it was stopped; "
+                "install a version of Ray that `kittiwake[broker]` allows"
+            )
+
+    def _pids(self) -> list[int]:
+        # A node that has failed early has no `all_processes`.
+        kinds = [started for node in self._nodes for started in getattr(node, "all_processes", {}).values()]
+        return [one.process.pid for started in kinds for one in started]
 
     def _ended(self) -> str | None:
         """Return how the process of Ray's node has ended; None while it runs."""
@@ -118,20 +145,15 @@ class LocalRay:
         """End the processes of a start that has failed."""
         with contextlib.suppress(Exception):
             self._ray.shutdown()
-        for node in self._nodes:
-            for started in getattr(node, "all_processes", {}).values():
-                for one in started:
-                    end_tree(one.process.pid)
+        for pid in self._pids():
+            end_tree(pid)
 
-    def forward_logs(self) -> None:
-        """Show the log lines of the cluster's processes here, from their beginning."""
-        from ray._private import node
 
-        kind: Any = node.Node
-        try:
-            kind.start_log_monitor(self._nodes[-1])
-        except Exception as error:
-            log.warning("the log of the cluster's processes is not shown here: %s", error)
+def without_dashboard() -> contextlib.AbstractContextManager[None]:
+    """Keep Ray's head nodes that start within the block from running the process that queries cloud metadata."""
+    from ray._private import node
+
+    return _replaced(node.Node, "start_api_server", _nothing)
 
 
 def _have_token() -> None:
@@ -156,15 +178,7 @@ def _have_token() -> None:
 
 def end_tree(pid: int) -> None:
     """Kill a process and all that it has started; on Linux, elsewhere itself alone."""
-    children: dict[int, list[int]] = {}
-    for status in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # it has ended
-            parent = int(status.read_text().rpartition(")")[2].split()[1])
-            children.setdefault(parent, []).append(int(status.parent.name))
-    todo = [pid]
-    while todo:
-        one = todo.pop()
-        todo += children.get(one, [])
+    for one in with_descendants([pid]):
         with contextlib.suppress(ProcessLookupError):
             os.kill(one, signal.SIGKILL)
 
@@ -207,10 +221,9 @@ def _environment(settings: Mapping[str, str]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _replaced(module: Any, name: str, value: Any) -> Iterator[None]:
-    """Replace a name of a module within the block; do nothing where the module lacks it."""
+    """Replace a name of a module or class within the block. Raises KittiwakeError if it has no such name."""
     if not hasattr(module, name):
-        yield
-        return
+        raise KittiwakeError(f"this version of Ray has no {name}; install one that `kittiwake[broker]` allows")
     former = getattr(module, name)
     setattr(module, name, value)
     try:

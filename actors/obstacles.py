@@ -19,6 +19,7 @@ from pathlib import Path
 
 from actors.certificate_files import read_certificate
 from actors.database import lock_left_at
+from actors.process_table import all_pids, listeners, parent_of
 from actors.run_files import is_process, read_run_file, running
 from actors.succession import LOCK_FILE, UNSUPPORTED
 from cluster.config import Config
@@ -32,8 +33,6 @@ UNKNOWN_S = 0.3
 """How long to wait for a port whose holder cannot be found: a process that is ending shows no files any more."""
 LOOK_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
-LISTENS = "0A"
-"""The state of such a socket in /proc/net/tcp."""
 SHOWN = 60  # characters of a process's command
 
 
@@ -209,11 +208,7 @@ def _is_free(host: str, port: int) -> OSError | None:
 
 def _holder_of(port: int) -> int | None:
     """Return the process that listens at a port of this machine; None if it belongs to another user."""
-    inodes = set(_listening(port))
-    for folder in Path("/proc").glob("[0-9]*/fd"):
-        if not inodes.isdisjoint(_links(folder)):
-            return int(folder.parent.name)
-    return None
+    return next((one.pid for one in listeners(all_pids()) if one.port == port), None)
 
 
 def _named(pid: int | None) -> str:
@@ -239,13 +234,8 @@ def _is_left_over(pid: int | None) -> bool:
     if pid is None or not _command(pid).startswith(WORKER):
         return False
     with contextlib.suppress(OSError):
-        return Path(f"/proc/{_parent(pid)}/comm").read_text().strip() != RAYLET
+        return Path(f"/proc/{parent_of(pid)}/comm").read_text().strip() != RAYLET
     return True
-
-
-def _parent(pid: int) -> int:
-    """Return the number of a process's parent. Raises OSError if the process has ended."""
-    return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
 
 
 def _line_of(pid: int) -> Iterator[int]:
@@ -253,22 +243,4 @@ def _line_of(pid: int) -> Iterator[int]:
     with contextlib.suppress(OSError):
         while pid:
             yield pid
-            pid = _parent(pid)
-
-
-def _links(folder: Path) -> Iterator[str]:
-    """Yield the files that a process has open; nothing if it has ended, or belongs to another user."""
-    with contextlib.suppress(OSError):
-        for file in folder.iterdir():
-            with contextlib.suppress(OSError):
-                yield os.readlink(file)
-
-
-def _listening(port: int) -> Iterator[str]:
-    """Yield the sockets that listen at the port, as links in /proc name them."""
-    for table in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            for line in Path("/proc/net", table).read_text().splitlines()[1:]:
-                fields = line.split()
-                if fields[3] == LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
-                    yield f"socket:[{fields[9]}]"
+            pid = parent_of(pid)

@@ -1,7 +1,8 @@
 """Filters what Ray prints in the process that keeps a cluster up.
 
 The log lines of the cluster's processes go to stderr. The paragraph that Ray prints on stdout for each process that
-dies is left out, as the cluster reports deaths itself.
+dies is left out, as the cluster reports deaths itself. Ray has no option for this, so one private function is
+wrapped; without it the output is merely unfiltered.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import json
 import os
 import signal
@@ -18,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from actors.process_table import listeners, with_descendants
 from bench.process import started_at
 from cluster.config import Timing
 
@@ -60,42 +60,12 @@ def parent(pid: int) -> int:
 
 def tree(pid: int) -> dict[int, str]:
     """Return the descendants of one of our own processes: pid -> when it started."""
-    children: dict[int, list[int]] = {}
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            except OSError:
-                continue
-            children.setdefault(parent, []).append(int(entry.name))
-    found: dict[int, str] = {}
-    todo = [pid]
-    while todo:
-        for child in children.get(todo.pop(), []):
-            start = started_at(child)
-            if start is not None:
-                found[child] = start
-                todo.append(child)
-    return found
+    return {child: start for child in with_descendants([pid])[1:] if (start := started_at(child)) is not None}
 
 
 def listens_at(pids: Iterable[int]) -> set[str]:
     """Return the addresses at which these processes listen for TCP connections."""
-    sockets = set()
-    for pid in pids:
-        with contextlib.suppress(OSError):  # it has ended
-            for file in Path(f"/proc/{pid}/fd").iterdir():
-                with contextlib.suppress(OSError):
-                    sockets.add(os.readlink(file))
-    found = set()
-    for table in ("tcp", "tcp6"):
-        for line in Path("/proc/net", table).read_text().splitlines()[1:]:
-            _, local, _, state, *rest = line.split()
-            if state == "0A" and f"socket:[{rest[5]}]" in sockets:
-                words = bytes.fromhex(local.partition(":")[0])
-                host = ipaddress.ip_address(b"".join(words[at : at + 4][::-1] for at in range(0, len(words), 4)))
-                found.add(str(getattr(host, "ipv4_mapped", None) or host))
-    return found
+    return {one.host for one in listeners(pids)}
 
 
 def end(process: subprocess.Popen[Any]) -> None:

@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from actors.launch import Broker, launch, prepare_environment
+from actors.local_ray import without_dashboard
 from actors.recording import Recording
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics
@@ -125,7 +126,8 @@ def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold
         *("--on-ray", "--seconds", "15", "--peak", "1500", "--quicken", "60", "--subscriptions", "1000"),
         *("--clients", "4", "--after", "120", "--until-shrunk", "--plot", str(plot), "--json"),
     ]
-    cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 24, "include_dashboard": False})
+    with without_dashboard():
+        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 24, "include_dashboard": False})
     try:
         said = printed(command, environment=os.environ | {"RAY_ADDRESS": cluster.address})
     finally:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from actors.launch import prepare_environment
+from actors.local_ray import without_dashboard
 from cluster.config import ClientPort, Config, Layers, RaySettings
 from tests.live.lasting import Lasting, lasting
 from tests.live.processes import PATIENT, lives, parent, wait_for
@@ -33,7 +34,8 @@ def raylets() -> Iterator[Any]:
     prepare_environment()
     from ray.cluster_utils import Cluster
 
-    cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 1, "include_dashboard": False})
+    with without_dashboard():
+        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 1, "include_dashboard": False})
     try:
         for _ in range(2):
             cluster.add_node(num_cpus=1)

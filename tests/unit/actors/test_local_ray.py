@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import signal
+import socket
 import subprocess
 import sys
 import types
@@ -11,7 +13,9 @@ from pathlib import Path
 import pytest
 
 from actors import local_ray as module
+from actors.interrupting import BrokenOff
 from actors.local_ray import end_tree
+from actors.process_table import Listener, listeners
 from bench.process import started_at
 from cluster.errors import KittiwakeError
 
@@ -69,11 +73,84 @@ def test_settings_hold_for_what_is_started_meanwhile_but_for_the_user_s(monkeypa
     assert dict(os.environ) == before
 
 
-def test_a_name_that_a_version_lacks_stays_away() -> None:
-    there = types.SimpleNamespace(old=1)
-    with module._replaced(there, "old", 2), module._replaced(there, "new", 3):
-        assert vars(there) == {"old": 2}
-    assert vars(there) == {"old": 1}
+@pytest.fixture
+def fake_ray(monkeypatch):
+    """A stand-in for Ray. Its `init` creates a node, which calls `while_starting`, then calls `while_connecting`."""
+
+    class Node:
+        def __init__(self):
+            self.all_processes = {}
+            self.start_api_server()
+            ray.while_starting(self)
+
+        def start_api_server(self):
+            ray.events.append("dashboard")
+
+    def init(**options):
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(number))
+        private.node.Node()
+        ray.while_connecting()
+        ray.events.append("connected")
+
+    space = types.SimpleNamespace
+    private = space(node=space(Node=Node), ray_constants=space(ENABLE_RAY_CLUSTER=True), services=space(get_node=None))
+    ray = space(__version__="9.9", init=init, events=[], private=private, address="127.0.0.1")
+    ray.nodes = lambda: [{"NodeManagerAddress": ray.address}]
+    ray.shutdown = lambda: ray.events.append("shutdown")
+    ray.while_starting = ray.while_connecting = lambda *_: None
+    monkeypatch.setitem(sys.modules, "ray", ray)
+    monkeypatch.setitem(sys.modules, "ray._private", private)
+    monkeypatch.delenv("RAY_AUTH_MODE", raising=False)
+    return ray
+
+
+def test_ray_starts_without_its_dashboard_or_not_at_all(fake_ray):
+    module.LocalRay(fake_ray).start()
+    assert fake_ray.events == ["connected"]
+    del fake_ray.private.node.Node.start_api_server
+    with pytest.raises(KittiwakeError, match="this version of Ray has no start_api_server"):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events == ["connected", "shutdown"]
+
+
+def test_a_node_with_another_address_than_loopback_is_stopped(fake_ray):
+    fake_ray.address = "192.0.2.1"
+    with pytest.raises(KittiwakeError, match=r"Ray 9.9 listens beyond loopback \(192.0.2.1\)"):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events[-1] == "shutdown"
+
+
+def test_a_process_of_ray_that_listens_beyond_loopback_is_stopped(fake_ray, monkeypatch):
+    """The web page's socket, which this process had before, is no reason."""
+    sockets = [Listener(os.getpid(), "0.0.0.0", 7380)]
+    monkeypatch.setattr(module, "listeners", lambda pids: [one for one in sockets if one.pid in pids])
+    module.LocalRay(fake_ray).start()
+    with subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE, text=True) as raylet:
+        agent = int(raylet.stdout.readline())
+        sockets += [Listener(agent, "::", 52365), Listener(agent, "::1", 1), Listener(agent, "0.0.0.0", 7380)]
+        fake_ray.while_starting = lambda node: node.all_processes.update(raylet=[types.SimpleNamespace(process=raylet)])
+        try:
+            with pytest.raises(KittiwakeError, match=r"beyond loopback \(:: port 52365\)"):
+                module.LocalRay(fake_ray).start()
+            assert raylet.wait(60) == -signal.SIGKILL
+        finally:
+            if raylet.returncode is None:
+                end_tree(raylet.pid)
+
+
+def test_listening_sockets_are_found_with_their_addresses():
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        found = [one for one in listeners([os.getpid()]) if one.port == server.getsockname()[1]]
+        assert found == [Listener(os.getpid(), *server.getsockname())]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(("moment", "events"), [("while_starting", []), ("while_connecting", ["connected"])])
+def test_a_signal_ends_the_start_but_never_half_connected(fake_ray, number, moment, events):
+    setattr(fake_ray, moment, lambda *_: signal.raise_signal(number))
+    with pytest.raises(BrokenOff, match=number.name):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events == [*events, "shutdown"]
 
 
 def test_a_node_that_has_ended_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
