@@ -153,7 +153,7 @@ class PublicationIntake:
                 frame.valid_for_ms,
                 keys,
                 None if permission.unrestricted_publish else permission.may_replace,
-                lambda sequence, reason: insort(publications.not_kept, (sequence, f"not kept as valid: {reason}")),
+                partial(_deny, session, session.instance),
                 permission.limits.valid_publications,
             )
             publications.not_kept += not_kept
@@ -376,6 +376,9 @@ class PublicationIntake:
         publications.unacknowledged.clear()
         publications.sizes.clear()
         publications.refused = RefusedPublications()
+        # The next connection may be sent credit before it has published, and that frame acknowledges these numbers.
+        publications.acknowledged = publications.settled = publications.awaited = 0
+        publications.not_kept.clear()
         publications.flight_bytes = publications.untold_bytes = 0
         publications.told = publications.told_window = publications.told_window_bytes = publications.credit_upto = 0
 
@@ -401,3 +404,9 @@ class PublicationIntake:
                 if counts[access_point] >= self._shared.flow.batch_publications:
                     counts[access_point] = 0
                     self._forwarder.send(access_point)
+
+
+def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
+    """Record that a publication may not replace a valid one, unless another instance has the session by now."""
+    if session.instance == instance:
+        insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

@@ -12,6 +12,7 @@ from cluster.users import document
 from cluster.users.document import Limits, Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
 from tests.properties.mqtt_world import MqttWorld
+from tests.unit.mqtt.test_kept_sessions import HOUR
 from tests.unit.mqtt.test_timers import WILL, Scripted
 
 SECRETS = (str(stored_secret("made")),)
@@ -77,3 +78,16 @@ def test_the_backlog_of_a_closed_socket_outlasts_the_keep_alive():
     lamp.drop()
     world.wait(12)
     assert watcher.messages() == expected(20)
+
+
+def test_a_persistent_session_that_resumes_without_credit_gets_no_acknowledgement_of_its_last_connection():
+    login = {"clean_start": False, "properties": HOUR}
+    world, watcher, lamp = limited(Limits(publications_per_s=4), **login)
+    lamp.say(*readings(4, 1))
+    lamp.drop()
+    lamp = Scripted(world, "lamp", 1, username="lamp", password=b"made", **login)
+    world.wait(0.4)
+    lamp.say(*readings(12, 1))
+    world.wait(5)
+    assert watcher.messages() == expected(4) + expected(12)
+    assert [(one.packet_id, one.reason) for one in lamp.came[1:]] == [(n + 1, 0) for n in range(12)]
