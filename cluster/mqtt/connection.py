@@ -86,6 +86,7 @@ BEHIND: Final = 100
 DELIVERIES: Final = 1 << 30
 """How often a kept session may offer a message: MQTT knows no end of it."""
 
+_ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 _NO_IDENTIFIERS: Final = KeptIdentifiers({}, {}, [])
 
 _BYES = {
@@ -138,7 +139,7 @@ class MqttConnection:
     _welcomed, _listed: the Welcome of a kept session, and how many of its subscriptions are still to come.
     _resumed: those that have come and are not read yet. _deferred: frames that wait until they are, else None.
     _identifiers: what a kept session has stored, until the client is let in.
-    _waiting: packets that wait: for Welcome, or for credit.
+    _waiting: packets that wait: for Welcome, or for credit. _has_answers: acknowledgements may be among them.
     _is_idle: the client is logged in, no packet waits, and none is incomplete.
     _heard:   the tick after the last read. _partial_ms: since when a packet is incomplete, on the clock of Tick.
     """
@@ -161,7 +162,7 @@ class MqttConnection:
         self._assigned = ""
         self.hello: Hello | None = None
         self.keeps = False
-        self._is_in = self._is_idle = False
+        self._is_in = self._is_idle = self._has_answers = False
         self._welcomed: Welcome | None = None
         self._listed = 0
         self._identifiers = _NO_IDENTIFIERS
@@ -212,6 +213,7 @@ class MqttConnection:
                 self.link.write(PingrespPacket())
             else:
                 self._waiting.append(packet)
+                self._has_answers |= type(packet) in _ANSWERS
         if packets or not self._reader.pending:
             self._partial_ms = None
         self._work()
@@ -230,6 +232,7 @@ class MqttConnection:
                     break  # what follows CONNECT waits for the answer
                 if isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
+                        self._take_answers()
                         break
                 elif isinstance(packet, SubscribePacket):
                     self._publishing.flush()
@@ -243,9 +246,18 @@ class MqttConnection:
                 waiting.popleft()
         except ViolationError as violation:
             self._break(BrokenStream(violation.reason, violation.text))
-        self._is_idle = self._is_in and not waiting and not self._reader.pending
+        self._is_idle = self._is_in and not self._waiting and not self._reader.pending
         self._publishing.flush()
         self._exchanges.tell()
+
+    def _take_answers(self) -> None:
+        """Handle the acknowledgements behind a publication that waits, so that a slowed client goes on receiving."""
+        if self._has_answers:
+            self._has_answers = False
+            answers = [packet for packet in self._waiting if isinstance(packet, _ANSWERS)]
+            self._waiting = deque(packet for packet in self._waiting if not isinstance(packet, _ANSWERS))
+            for packet in answers:
+                self._handle(packet)
 
     def _break(self, broken: BrokenStream) -> None:
         """End the connection, as the client broke the protocol."""

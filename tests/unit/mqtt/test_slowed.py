@@ -7,7 +7,15 @@ import pytest
 
 from cluster.messages import OperatorRequest
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
+from cluster.mqtt.packets import (
+    DisconnectPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubscribePacket,
+    TopicRequest,
+    Will,
+)
 from cluster.users import document
 from cluster.users.document import Limits, Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
@@ -21,7 +29,7 @@ SECRETS = (str(stored_secret("made")),)
 def limited(limits, **login):
     """Return a world, a subscriber, and a device with these limits."""
     world = MqttWorld(0, [])
-    roles = {"lamp": Role(publish="all", limits=limits), "operator": Role(receive="all")}
+    roles = {"lamp": Role({}, "all", "all", limits), "operator": Role({}, "all", "all")}
     users = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))
     world.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
     world.wait(1)
@@ -91,3 +99,13 @@ def test_a_persistent_session_that_resumes_without_credit_gets_no_acknowledgemen
     world.wait(5)
     assert watcher.messages() == expected(4) + expected(12)
     assert [(one.packet_id, one.reason) for one in lamp.came[1:]] == [(n + 1, 0) for n in range(12)]
+
+
+def test_a_slowed_publisher_still_acknowledges_what_it_receives():
+    world, _, lamp = limited(Limits(publications_per_s=1), properties=Properties(receive_maximum=1))
+    lamp.say(SubscribePacket(1, (TopicRequest("switch", 1),)))
+    switch = Scripted(world, "switch", 0, username="operator", password=b"made")
+    switch.say(*(PublishPacket("switch", b"%d" % n, 1, packet_id=n + 1) for n in range(2)))
+    first = lamp.came[-1]
+    lamp.say(*readings(30), PubackPacket(first.packet_id))
+    assert lamp.messages() == [("switch", "0"), ("switch", "1")]
