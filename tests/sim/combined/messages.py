@@ -1,0 +1,83 @@
+"""What publishers send. Each message has a number, which stands in its payload as `m17m`."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, field
+
+from tests.sim.combined.roles import Login
+
+ROOT = "up"
+"""Payloads of topics that end with this level have their readings in an object of this name."""
+OTHER = "mallory"
+
+
+@dataclass(eq=False)
+class Message:
+    """attributes: as the broker should read them, before `set`. payload: None for a publication of the SDK.
+
+    is_honest: it gives no attribute two values, so a role that allows its attributes must accept it.
+    sent:      when it was first sent. outcome: `accepted`, `refused`, `not retained`; None while unknown.
+    """
+
+    number: int
+    login: Login
+    attributes: dict
+    payload: bytes | None = None
+    properties: tuple = ()
+    is_honest: bool = True
+    retain: bool = False
+    qos: int = 1
+    sent: float | None = None
+    outcome: str | None = None
+    must_not_come: bool = field(default=False, repr=False)
+
+    @property
+    def topic(self):
+        return self.attributes["topic"]
+
+
+def number_in(text: bytes) -> int:
+    return int(re.search(rb"m(\d+)m", text)[1])
+
+
+def reading(rng, number, user):
+    """Return attributes, of which some are not what the user's role requires."""
+    values = {"id": f"m{number}m", "kind": rng.choice(["air"] * 9 + ["noise"]), "district": rng.choice((3, 5))}
+    return values | rng.choice([{"owner": user}] * 4 + [{}, {"owner": OTHER}])
+
+
+def sdk_message(rng, number, login, topic):
+    attributes = reading(rng, number, login.user) | {"topic": topic}
+    if rng.random() < 0.15:
+        attributes["\0content"] = "1@" + json.dumps({"id": attributes["id"], "owner": OTHER, "kind": "noise"})
+    return Message(number, login, attributes, is_honest="\0content" not in attributes)
+
+
+def mqtt_message(rng, number, login, topic, version):
+    values = reading(rng, number, login.user)
+    members = json.dumps(values | {"wind": {"speed": 3.5}, "tags": ["a", 1]})[1:-1]
+    name = rng.choice(("owner", "owner", "kind"))
+    false = f'"{name}": "{OTHER}"'
+    forms = {
+        "object": f"{{{members}}}",
+        "text": f"reading m{number}m",
+        "bytes": f"\xff\x00m{number}m",
+        "rooted": f'{{"{ROOT}": {{{members}}}}}',
+        "twice": f"{{{false}, {members}}}",
+        "list": f'{{{members}, "{name}": ["{OTHER}"]}}',
+        "outside": f'{{{false}, "{ROOT}": {{{members}}}}}',
+        "lenient": f'{{{members}, "t": NaN, {false}}}',
+    }
+    form = rng.choice([*forms, *["object"] * 6])
+    if form in ("text", "bytes", "lenient"):
+        values = {}
+    elif form == "list":
+        values.pop(name, None)
+    elif form == "twice":
+        values = {name: OTHER} | values
+    properties = ((name, OTHER), ("unit", "ppm")) if version == 5 and rng.random() < 0.15 else ()
+    is_honest = form in ("object", "text", "bytes", "rooted") and not properties
+    topic += f"/{ROOT}" * (form in ("rooted", "outside"))
+    return Message(number, login, values | {"topic": topic}, forms[form].encode("latin-1"), properties, is_honest)

@@ -1,0 +1,216 @@
+"""The cluster's state machines behind simulated sockets, on an event loop whose clock jumps to the next timer."""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+from collections import deque
+
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    ClientBytes,
+    ClientClosed,
+    ClientConnected,
+    PauseClient,
+    Peer,
+    ResumeClient,
+    Tick,
+)
+from cluster.testing.assembly import Assembly
+from tests.unit.users.test_tokens import NOW_S
+
+TICK_S = 0.2
+READ_BYTES = 4096
+
+
+class _Clock(selectors.SelectSelector):
+    now = 1.0
+
+    def select(self, timeout=None):
+        assert timeout is not None, "nothing is scheduled"
+        self.now += timeout
+        return []
+
+
+class SimulatedLoop(asyncio.SelectorEventLoop):
+    """An event loop that never waits."""
+
+    def __init__(self):
+        self._clock = _Clock()
+        super().__init__(self._clock)
+
+    def time(self):
+        return self._clock.now
+
+    def time_of_day(self):
+        return NOW_S + self._clock.now
+
+
+class Socket(asyncio.Transport):
+    """A client's connection. Bytes arrive in order, late and in pieces; None in a queue is the close of that side.
+
+    was_lost: it broke, or the broker closed it, before the client's own close was read.
+    """
+
+    def __init__(self, network, peer, number, protocol):
+        super().__init__()
+        self._network, self.peer, self.number, self._protocol = network, peer, number, protocol
+        self._up, self._down = deque(), deque()
+        self._is_closing = self._is_due = self.is_paused = self.was_lost = False
+
+    def write(self, data):
+        if not self._is_closing:
+            self._up.append(bytes(data))
+            self.wake()
+
+    def arrive(self, data):
+        self._down.append(data)
+        self.wake()
+
+    def close(self):
+        if not self._is_closing:
+            self._up.append(None)
+            self._end()
+            self.wake()
+
+    abort = close
+
+    def is_closing(self):
+        return self._is_closing
+
+    def get_write_buffer_size(self):
+        return 0
+
+    def set_write_buffer_limits(self, high=None, low=None):
+        pass
+
+    def cut(self):
+        """Break the connection; what is in flight is lost."""
+        self.was_lost = True
+        self._end()
+        self._release()
+
+    def _end(self):
+        if not self._is_closing:
+            self._is_closing = True
+            self._network.loop.call_soon(self._protocol.connection_lost, None)
+
+    def _release(self):
+        self._up.clear()
+        self._down.clear()
+        if self._network.sockets.pop(self.number, None) is not None:
+            self._network.feed(self.peer, ClientClosed(self.number))
+
+    def wake(self):
+        if not self._is_due:
+            self._is_due = True
+            self._network.loop.call_later(self._network.rng.choice((0.001, 0.002, 0.03)), self._carry)
+
+    def _carry(self):
+        self._is_due = False
+        network = self._network
+        while self._down:
+            data = self._down.popleft()
+            if data is None:
+                self.was_lost |= not self._is_closing
+                self._end()
+                self._release()
+            elif not self._is_closing:
+                self._protocol.data_received(data)
+        if not self._up or self.is_paused:
+            return
+        data = b""
+        while self._up and self._up[0] is not None:
+            data += self._up.popleft()
+        if not data:
+            self._release()
+            return
+        size = min(READ_BYTES, network.rng.randint(1, len(data)) if network.rng.random() < 0.2 else len(data))
+        if data[size:]:
+            self._up.appendleft(data[size:])
+        network.feed(self.peer, ClientBytes(self.number, data[:size], network.time_us()))
+        if self._up:
+            self.wake()
+
+
+class Network:
+    """Delivers the messages between the state machines in a seeded order, and lets clients connect."""
+
+    def __init__(self, config, rng):
+        self.rng, self.loop = rng, asyncio.get_running_loop()
+        self.sockets, self._count, self._is_due = {}, 0, False
+        self.assembly = Assembly(config, self._output, self.time_us)
+        self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
+        self._tick()
+
+    def time_us(self):
+        return int(self.loop.time_of_day() * 1e6)
+
+    def open(self, protocol, speaks="", address=None):
+        """Connect to the connection point with this address, or to any. Raises ConnectionRefusedError."""
+        serving = sorted(self.assembly.serving)
+        if address is not None:
+            serving = [peer for peer in serving if peer == Peer(CONNECTION_POINT, int(address.rpartition(":")[2]))]
+        if not serving:
+            raise ConnectionRefusedError
+        self._count += 1
+        socket = self.sockets[self._count] = Socket(self, self.rng.choice(serving), self._count, protocol)
+        self.feed(socket.peer, ClientConnected(socket.number, "127.0.0.1", "", speaks))
+        protocol.connection_made(socket)
+        return socket
+
+    def feed(self, peer, event):
+        self.assembly.feed(peer, event)
+        self.wake()
+
+    def crash(self, peer):
+        self.assembly.crash(peer, lambda count: self.rng.randint(0, count))
+        self._cut_all(peer)
+        self.wake()
+
+    def _stop(self, peer, incarnation):
+        self.assembly.stop(peer, incarnation)
+        if peer not in self.assembly.roles:
+            self._cut_all(peer)
+
+    def _cut_all(self, peer):
+        for socket in [one for one in self.sockets.values() if one.peer == peer]:
+            del self.sockets[socket.number]
+            socket.cut()
+
+    def _output(self, peer, number, data):
+        if number in self.sockets:
+            self.sockets[number].arrive(data)
+
+    def _instruct(self, peer, instructions):
+        for one in instructions:
+            if type(one) in (PauseClient, ResumeClient) and one.connection in self.sockets:
+                self.sockets[one.connection].is_paused = type(one) is PauseClient
+                self.sockets[one.connection].wake()
+        return instructions
+
+    def wake(self, delay_s=0.0005):
+        if not self._is_due:
+            self._is_due = True
+            self.loop.call_later(delay_s, self._pump)
+
+    def _pump(self):
+        """Deliver until nothing is left, or stop early, so that clients and faults meet messages in flight."""
+        self._is_due = False
+        assembly, rng = self.assembly, self.rng
+        while rng.random() > 0.02:
+            if assembly.lanes and rng.random() < 0.9:
+                assembly.deliver(*rng.choice(list(assembly.lanes)))
+            elif assembly.touched:
+                assembly.drain(rng.choice(sorted(assembly.touched)))
+            elif unsynced := assembly.unsynced():
+                assembly.sync(rng.choice(unsynced), 1)
+            elif not assembly.lanes:
+                return
+        self.wake(0.01)
+
+    def _tick(self):
+        for peer in (COORDINATOR_PEER, *self.assembly.roles):
+            self.feed(peer, Tick(int(self.loop.time() * 1000)))
+        self.loop.call_later(TICK_S, self._tick)

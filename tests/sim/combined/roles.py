@@ -1,0 +1,108 @@
+"""The roles of a run, a model of each that shares no code with the product, and which of them held when."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from math import inf
+
+from cluster.users.document import Limits, Role, User, UsersDocument
+from cluster.users.secrets import stored_secret
+from cluster.users.tokens import Tokens
+from tests.unit.users.test_tokens import ISSUER, keys, public
+
+PASSWORD = "made"
+_SECRETS = (str(stored_secret(PASSWORD)),)
+_TOKENS = Tokens(issuer=ISSUER, audience="kittiwake", keys=keys(public("ES", "ES256", kid="one")))
+
+
+@dataclass(frozen=True)
+class Rights:
+    """A role. requires, receives: (attribute, value) that a publication must have; None for any."""
+
+    sets_owner: bool = False
+    sets_topic: bool = False
+    own_topics: bool = False
+    requires: tuple[str, object] | None = None
+    receives: tuple[str, object] | None = None
+    per_s: int | None = None
+
+    def role(self):
+        values = {"owner": "{user}"} if self.sets_owner else {}
+        values |= {"topic": "dev/{user}/state"} if self.sets_topic else {}
+        tests = ['topic starts_with "dev/{user}/"'] * self.own_topics
+        tests += [_text(self.requires)] if self.requires else []
+        receive = _text(self.receives) if self.receives else "all"
+        return Role(values, " and ".join(tests) or "all", receive, Limits(publications_per_s=self.per_s))
+
+    def required(self, user):
+        """Return the values that each publication of the user has, by name."""
+        values = {self.requires[0]: self.requires[1].format(user=user)} if self.requires else {}
+        return values | ({"owner": user} if self.sets_owner else {})
+
+    def applied(self, user, attributes):
+        """Return the attributes after `set`; None if the user may not publish them."""
+        attributes = attributes | ({"owner": user} if self.sets_owner else {})
+        attributes |= {"topic": f"dev/{user}/state"} if self.sets_topic else {}
+        if self.own_topics and not attributes["topic"].startswith(f"dev/{user}/"):
+            return None
+        return attributes if self.required(user).items() <= attributes.items() else None
+
+    def admits(self, attributes):
+        return self.receives is None or self.receives in attributes.items()
+
+
+def _text(test):
+    return f"{test[0]} == {test[1]!r}"
+
+
+PUBLISHING = (
+    Rights(sets_owner=True),
+    Rights(sets_owner=True, requires=("kind", "air")),
+    Rights(sets_owner=True, sets_topic=True),
+    Rights(sets_owner=True, own_topics=True),
+    Rights(own_topics=True),
+    Rights(requires=("owner", "{user}")),
+    Rights(),
+)
+RECEIVING = tuple(Rights(receives=one) for one in (None, ("district", 3), ("district", 5), ("owner", "p0")))
+RATES = (None, 1, 3, 3, 10, 10)
+
+
+@dataclass(frozen=True)
+class Login:
+    """token_role: the role that the client's tokens name; None for a user of the file."""
+
+    user: str
+    token_role: str | None = None
+
+
+@dataclass
+class Edition:
+    """One content of the users' file. It may hold from `asked` on, until the next one is in force."""
+
+    roles: dict[str, Rights]
+    users: dict[str, str]
+    disabled: frozenset[str] = frozenset()
+    asked: float = -inf
+    replaced: float = field(default=inf, init=False)
+
+    def document(self):
+        users = {name: User(role, _SECRETS, disabled=name in self.disabled) for name, role in self.users.items()}
+        return UsersDocument({name: one.role() for name, one in self.roles.items()}, users, _TOKENS)
+
+    def role_of(self, login):
+        return login.token_role or self.users[login.user]
+
+    def rights(self, login):
+        return None if login.user in self.disabled else self.roles[self.role_of(login)]
+
+    def with_rights(self, login, rights):
+        return replace(self, roles=self.roles | {self.role_of(login): rights})
+
+
+class History(list):
+    """The editions of a run, in order."""
+
+    def rights(self, login, since):
+        """Return all rights that a client may have had from then until now; None stands for a disabled user."""
+        return [edition.rights(login) for edition in self if edition.replaced >= since]

@@ -1,0 +1,280 @@
+"""One run: subscribers log in, publishers send while faults occur, and then all that is owed must arrive."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import traceback
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from unittest.mock import patch
+
+import msgspec
+
+from cluster.config import Config, Layers, MqttSettings
+from cluster.config.sections import ClientLimits, MqttPayload
+from cluster.messages import OperatorRequest
+from cluster.users.document import encode
+from tests.sim.client import require
+from tests.sim.combined.devices import Device, Subscriber
+from tests.sim.combined.ledger import Ledger
+from tests.sim.combined.messages import ROOT
+from tests.sim.combined.network import Network, SimulatedLoop
+from tests.sim.combined.programs import Publisher, Reader
+from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edition, History, Login, Rights
+from tests.unit.users.test_tokens import token
+
+PATIENCE_S = 90
+"""Simulated time within which what is owed must arrive."""
+FLOOD = 170
+"""A burst so long that the broker stops reading the socket."""
+BOSS = Login("boss")
+
+
+class Run:
+    """The cluster, its clients and its faults, all drawn from one seed."""
+
+    def __init__(self, seed, trace):
+        self.rng = rng = random.Random(seed)
+        self._loop, self._trace = asyncio.get_running_loop(), trace
+        config = Config(
+            layers=Layers(connection_points=rng.choice((1, 2, 2)), access_points=1, matchers=1, exit_points=1),
+            mqtt=MqttSettings(payloads=[MqttPayload(f"dev/+/+/{ROOT}", ROOT)]),
+            client_limits=ClientLimits(partial_frame_ms=1000),
+        )
+        self.network = Network(config, rng)
+        self.ledger = Ledger(History(), self.note)
+        self.has_faults, self._upheavals = True, []
+        self._token_s = rng.choice((4, 3600))
+        self._first = Edition({"boss": Rights()}, {"boss": "boss"})
+
+        floods = rng.random() < 0.06
+        self.devices = [
+            Device(self, name, self._publishing(name), self._bursts()) for name in ("p0", "p1")[: rng.randint(1, 2)]
+        ]
+        if floods:
+            self.devices.append(Device(self, "flood", self._login("flood", Rights(sets_owner=True, per_s=20)), [FLOOD]))
+        self._publishers = [*self.devices, Publisher(self, "p2", self._publishing("p2"), self._bursts())]
+        # Subscribers with tokens share one subject, and each has its own role.
+        self._subscribers = [
+            Subscriber(self, "s0", self._login("s0", RECEIVING[0]), is_persistent=True),
+            Subscriber(self, "s1", self._login("s1", rng.choice(RECEIVING), "ana"), is_persistent=rng.random() < 0.5),
+            Reader(self, "s2", self._login("s2", rng.choice(RECEIVING), "ana")),
+        ]
+
+    def _bursts(self):
+        return [self.rng.choice((1, 2, 3, 6)) for _ in range(self.rng.randint(1, 3))]
+
+    def _publishing(self, name):
+        return self._login(name, replace(self.rng.choice(PUBLISHING), per_s=self.rng.choice(RATES)))
+
+    def _login(self, name, rights, subject=None):
+        """Add a role; return a user of the file that has it, or one whose tokens name it."""
+        self._first.roles[name] = rights
+        if self.rng.random() < (0.6 if subject else 0.3):
+            return Login(subject or name, name)
+        self._first.users[name] = name
+        return Login(name)
+
+    # For the clients ----------------------------------------------------------------------------------------------
+
+    @property
+    def now(self):
+        return self._loop.time()
+
+    def note(self, text):
+        self._trace.append(f"{self.now:8.3f} {text}")
+
+    def password(self, login):
+        if login.token_role is None:
+            return PASSWORD
+        return token(sub=login.user, role=login.token_role, exp=int(self._loop.time_of_day()) + self._token_s)
+
+    def knows(self, socket):
+        """Return whether the connection point still has this MQTT connection."""
+        role = self.network.assembly.roles.get(socket.peer)
+        return role is not None and socket.number in role.machine._mqtt.clients
+
+    def was_calm(self, login, since):
+        """Return whether nothing has happened since then that may cost a client what was not acknowledged."""
+        may_have_expired = login.token_role is not None and self.now - since > self._token_s - 1
+        return not may_have_expired and all(moment < since - 1 for moment in self._upheavals)
+
+    async def until(self, condition, what=lambda: "a closed connection stays"):
+        began = self.now
+        while not condition():
+            if self.now - began > PATIENCE_S:
+                require(False, f"liveness: {what()}")
+            await asyncio.sleep(max(0.1, (self.now - began) / 10))
+
+    # Faults -------------------------------------------------------------------------------------------------------
+
+    def _request(self, kind, **arguments):
+        answer = self.network.assembly.request(OperatorRequest(kind, msgspec.json.encode(arguments)))
+        self.network.wake()
+        return answer
+
+    async def _install(self, edition):
+        history = self.ledger.history
+        self.note(f"the users become {edition}")
+        history.append(replace(edition, asked=self.now))
+        self._request("users", document=encode(edition.document()))
+        await self.until(lambda: not self._waiting_for_users(), lambda: "the users do not come into force")
+        self.note("the users are in force")
+        if len(history) > 1:
+            history[-2].replaced = self.now
+
+    def _waiting_for_users(self):
+        return msgspec.json.decode(self._request("users").document)["waiting"]
+
+    async def _change_publisher(self):
+        login, edition = self.rng.choice(self._publishers).login, self.ledger.history[-1]
+        rights = edition.roles[edition.role_of(login)]
+        if login.user != "flood":
+            rights = replace(self.rng.choice((rights, self.rng.choice(PUBLISHING))), per_s=self.rng.choice(RATES))
+        await self._install(edition.with_rights(login, rights))
+
+    async def _change_subscriber(self):
+        login, edition = self.rng.choice(self._subscribers).login, self.ledger.history[-1]
+        if login.token_role is None and self.rng.random() < 0.5:
+            role = self.rng.choice(("s0", "s1", "s2"))
+            await self._install(replace(edition, users=edition.users | {login.user: role}))
+        else:
+            await self._install(edition.with_rights(login, self.rng.choice(RECEIVING)))
+
+    async def _disable(self):
+        edition = self.ledger.history[-1]
+        await self._install(replace(edition, disabled=frozenset({self.rng.choice(sorted(edition.users))})))
+        await asyncio.sleep(self.rng.random())
+        await self._install(edition)
+
+    async def _cut(self):
+        if self.network.sockets:
+            socket = self.rng.choice(list(self.network.sockets.values()))
+            self.note(f"connection {socket.number} breaks")
+            socket.cut()
+
+    async def _crash(self):
+        assembly = self.network.assembly
+        peer = self.rng.choice([*sorted(assembly.roles), *assembly.connection_points()])
+        self.note(f"{peer} crashes")
+        self._upheavals.append(self.now)
+        self.network.crash(peer)
+
+    async def _scale(self):
+        count = self.rng.choice((1, 2, 3))
+        self.note(f"the cluster is scaled to {count} connection points")
+        self._upheavals.append(self.now)
+        self._request("scale", connection_points=count)
+
+    async def _faults(self):
+        kinds = [self._change_publisher, self._change_subscriber, self._disable, self._cut, self._crash, self._scale]
+        for fault in self.rng.choices(kinds, (3, 4, 1, 3, 2, 1), k=self.rng.choice((0, 1, 2, 4))):
+            await asyncio.sleep(self.rng.random())
+            await fault()
+        self.has_faults = False
+
+    # The run ------------------------------------------------------------------------------------------------------
+
+    async def play(self):
+        await self.until(lambda: self.network.assembly.serving, lambda: "the cluster does not start")
+        await self._install(self._first)
+        async with asyncio.TaskGroup() as group:
+            reading = [group.create_task(one.act()) for one in self._subscribers]
+            await self.until(lambda: all(one.is_ready for one in self._subscribers), lambda: "nobody can subscribe")
+            publishing = {one.name: group.create_task(one.act()) for one in self._publishers}
+            await self._faults()
+
+            def stalled():
+                return [name for name, task in publishing.items() if not task.done()]
+
+            def missing():
+                return {one.name: owed for one in self._subscribers if (owed := one.missing())}
+
+            await self.until(lambda: not stalled(), lambda: f"{stalled()} cannot publish")
+            await self.until(lambda: not missing(), lambda: f"accepted and not delivered: {missing()}")
+            newcomer = Subscriber(self, "newcomer", BOSS, is_persistent=False)
+            reading.append(group.create_task(newcomer.act()))
+            await self._check_retained(newcomer)
+            await asyncio.sleep(0.4)
+            require(not missing(), "what was delivered is owed again")
+            self.ledger.check_unwanted()
+            for task in reading:
+                task.cancel()
+
+    async def _check_retained(self, newcomer):
+        """Nobody keeps a device from retaining at its own topics, and its last retained message is given out."""
+        history = self.ledger.history
+        for one in self._publishers:
+            if len({rights and replace(rights, per_s=None) for rights in history.rights(one.login, 0)}) > 1:
+                return  # what was retained under one role may block the same user under the next
+        for device in self.devices:
+            blocked = [one.number for one in device.retained if one.outcome == "not retained"]
+            require(not blocked, f"liveness: {device.name} cannot retain {blocked} at its own topic")
+            rights, by_topic = history[-1].rights(device.login), {}
+            for one in device.retained:
+                if attributes := rights.applied(device.login.user, one.attributes):
+                    by_topic.setdefault(attributes["topic"], []).append(one)
+            for topic, messages in by_topic.items():
+                await self._check_given(newcomer, device, topic, messages)
+
+    async def _check_given(self, newcomer, device, topic, messages):
+        """messages: all that the device has sent to be retained at this topic."""
+        accepted = [one.number for one in messages if one.outcome == "accepted"]
+        if not accepted:
+            return
+
+        def given():
+            return [one.number for one in newcomer.retained.get(topic, ()) if one.payload is not None]
+
+        await self.until(given, lambda: f"nothing is retained at {topic}")
+        require(len(given()) == 1, f"safety: {topic} has several retained messages: {given()}")
+        if len(device.connections) == 1 and device.connections[0].will not in messages:
+            require(given()[0] >= accepted[-1], f"liveness: {topic} has #{given()[0]}, and not #{accepted[-1]}")
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """failure: None if the seed passed."""
+
+    failure: str | None
+    trace: list[str]
+    deliveries: int
+
+
+def play(seed):
+    """Run one seed; whatever is raised on the way, also in a callback, is its failure."""
+    loop, trace, errors, runs = SimulatedLoop(), [], [], []
+
+    async def main():
+        runs.append(Run(seed, trace))
+        await runs[0].play()
+
+    def failed(_, context):
+        errors.append(context.get("exception") or RuntimeError(context["message"]))
+        task.cancel()
+
+    loop.set_exception_handler(failed)
+    task = loop.create_task(main())
+    with ExitStack() as stack:
+        stack.enter_context(patch("time.time", loop.time_of_day))
+        stack.enter_context(patch("time.time_ns", lambda: int(loop.time_of_day() * 1e9)))
+        stack.enter_context(patch.object(logging.getLogger("kittiwake"), "disabled", True))
+        try:
+            loop.run_until_complete(task)
+        except (Exception, asyncio.CancelledError) as error:
+            errors.append(error)
+        loop.set_exception_handler(lambda *_: None)
+        for left in asyncio.all_tasks(loop):
+            left.cancel()
+        loop.run_until_complete(asyncio.sleep(0))
+        loop.close()
+    runs[0].network.assembly.roles.clear()  # each matcher's index reserves much address space
+    error = errors[0] if errors else None
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    failure = None if error is None else f"{type(error).__name__}: {error}"
+    if error is not None:
+        trace.append("".join(traceback.format_exception(error)))
+    return Outcome(failure, trace, sum(got.total() for got in runs[0].ledger.got.values()))
