@@ -25,6 +25,7 @@ from cluster.connection_point.publish_permissions import RefusedPublications
 from cluster.connection_point.publisher_credit import PublisherCredit
 from cluster.connection_point.records import ClientPublications, Refusal, Session
 from cluster.connection_point.shared import Shared
+from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
@@ -152,7 +153,7 @@ class PublicationIntake:
                 payloads,
                 frame.valid_for_ms,
                 keys,
-                None if permission.unrestricted_publish else permission.may_replace,
+                _permits(session),
                 partial(_deny, session, session.instance),
                 permission.limits.valid_publications,
             )
@@ -168,9 +169,8 @@ class PublicationIntake:
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
         """Withdraw what is valid under a client's replacing key, if its user may; the answer goes to `connection`."""
-        permission = session.permission
-        permits = None if permission.unrestricted_publish else permission.may_replace
-        used = permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
+        permits = _permits(session)
+        used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if used != key:
             # The user may have published under the plain key while it had another role.
             self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
@@ -404,6 +404,15 @@ class PublicationIntake:
                 if counts[access_point] >= self._shared.flow.batch_publications:
                     counts[access_point] = 0
                     self._forwarder.send(access_point)
+
+
+def _permits(session: Session) -> Permits | None:
+    """Return which valid publications a client may replace: its own, whatever its role was then, and those that it
+    could have published. None for all."""
+    client_id, permission = session.client_id, session.permission
+    if permission.unrestricted_publish:
+        return None
+    return lambda holder: holder.publisher == client_id or permission.may_replace(holder.payload)
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:

@@ -55,6 +55,8 @@ ASKED_AGAIN = 3
 NOBODY: Key = ("", 0, 0)
 """In place of a publication: the key is withdrawn."""
 
+Permits = Callable[[KeyHolder], bool]
+"""Returns whether a publisher may replace or withdraw this publication."""
 Deny = Callable[[int, str], None]
 """Takes the sequence of a publication that may not replace the one that is valid, and why."""
 
@@ -65,7 +67,7 @@ class Claim:
 
     keys:    key -> the publication, or NOBODY.
     source:  the connection point that hands them over, and still has them; None for new ones.
-    permits: tells whether the publisher may publish a payload; None: any. deny: is told of those that it may not.
+    permits: which publications the publisher may replace; None: any. deny: is told of those that it may not.
     query:   the number of the present question; 0 while its disk is waited for, or before the first.
     waiting: the connection points that have not answered it.
     found:   what they hold under the keys: (slot, holder).
@@ -78,7 +80,7 @@ class Claim:
     number: int
     keys: dict[str, Key]
     source: int | None = None
-    permits: Callable[[bytes], bool] | None = None
+    permits: Permits | None = None
     deny: Deny | None = None
     done: Callable[[], None] | None = None
     query: int = 0
@@ -142,7 +144,7 @@ class Replacing:
         keys: dict[str, Key],
         *,
         source: int | None = None,
-        permits: Callable[[bytes], bool] | None = None,
+        permits: Permits | None = None,
         deny: Deny | None = None,
         done: Callable[[], None] | None = None,
     ) -> int:
@@ -270,7 +272,7 @@ class Replacing:
             return version if there and all(one.version <= version for _, one in held) else 0
         if any(_is_followed(place, _place(one)) for _, one in held):
             return 0
-        if claim.permits is not None and not all(claim.permits(one.payload) for _, one in held):
+        if claim.permits is not None and not all(claim.permits(one) for _, one in held):
             if claim.deny is not None:
                 claim.deny(place[2], f"this user may not replace what is valid under the key {key!r}")
             return 0

@@ -26,7 +26,7 @@ from itertools import islice
 from cluster.config import Config
 from cluster.connection_point.journal import Journal, OfValid, Recovered
 from cluster.connection_point.valid.initial import Initial, PartialAnswer
-from cluster.connection_point.valid.replacing import NOBODY, Deny, Replacing
+from cluster.connection_point.valid.replacing import NOBODY, Deny, Permits, Replacing
 from cluster.connection_point.valid.valid import (
     Kept,
     Key,
@@ -193,14 +193,14 @@ class Validity:
         payloads: Iterable[bytes],
         for_ms: int,
         keys: Sequence[str] = (),
-        permits: Callable[[bytes], bool] | None = None,
+        permits: Permits | None = None,
         deny: Deny | None = None,
         user_most: int | None = None,
     ) -> list[tuple[int, str]]:
         """Keep publications; return (sequence, reason) of those for which there is no room.
 
         keys: the replacing key of each, "" for none. They replace what is valid when the claim `replacing.last` is
-              complete. permits: tells whether the publisher may publish what it replaces; None: all. deny: is told of
+              complete. permits: which publications the publisher may replace; None: all. deny: is told of
               those that it may not replace.
         user_most: how many the publisher's user may have.
         """
@@ -338,10 +338,10 @@ class Validity:
         instances = None if instance is None else [instance]
         self._begin(session, request, publisher, instances, sequence, set())
 
-    def unpublish_key(self, connection: int, request: int, key: str, permits: Callable[[bytes], bool] | None) -> None:
+    def unpublish_key(self, connection: int, request: int, key: str, permits: Permits | None) -> None:
         """Withdraw what is valid under a replacing key; `withdrawn` has the answer when that is done.
 
-        permits: tells whether the client may publish it; if not, it stays.
+        permits: returns whether the client may withdraw it; if not, it stays.
         """
         answer: Done | Refused = Done(request)
 

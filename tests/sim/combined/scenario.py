@@ -55,7 +55,8 @@ class Run:
         ]
         if floods:
             self.devices.append(Device(self, "flood", self._login("flood", Rights(sets_owner=True, per_s=20)), [FLOOD]))
-        self._publishers = [*self.devices, Publisher(self, "p2", self._publishing("p2"), self._bursts())]
+        self._program = Publisher(self, "p2", self._publishing("p2"), self._bursts())
+        self._publishers = [*self.devices, self._program]
         # Subscribers with tokens share one subject, and each has its own role.
         self._subscribers = [
             Subscriber(self, "s0", self._login("s0", RECEIVING[0]), is_persistent=True),
@@ -206,13 +207,14 @@ class Run:
     async def _check_retained(self, newcomer):
         """Nobody keeps a device from retaining at its own topics, and its last retained message is given out."""
         history = self.ledger.history
-        for one in self._publishers:
-            if len({rights and replace(rights, per_s=None) for rights in history.rights(one.login, 0)}) > 1:
-                return  # what was retained under one role may block the same user under the next
+        if len({replace(one, per_s=None) for one in history.rights(self._program.login, 0) if one}) > 1:
+            return  # under a role that is not about topics, the program may take a device's key first
         for device in self.devices:
             blocked = [one.number for one in device.retained if one.outcome == "not retained"]
             require(not blocked, f"liveness: {device.name} cannot retain {blocked} at its own topic")
             rights, by_topic = history[-1].rights(device.login), {}
+            if any(one and replace(one, per_s=rights.per_s) != rights for one in history.rights(device.login, 0)):
+                continue  # its topics have changed
             for one in device.retained:
                 if attributes := rights.applied(device.login.user, one.attributes):
                     by_topic.setdefault(attributes["topic"], []).append(one)

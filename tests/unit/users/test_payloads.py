@@ -14,6 +14,7 @@ from cluster.config.sections import MqttPayload
 from cluster.errors import NotPermittedError, RejectedError
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, Will
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
+from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
 from cluster.wire.content import Content, content_attributes, take_content
@@ -124,14 +125,17 @@ def test_the_filter_holds_for_each_way_to_read_a_message(topic, payload, propert
     assert (content.payload, content.user_property) == (allowed, (("kind", "wind"),)), "without set nothing changes"
 
 
+def users(role):
+    secrets = [str(stored_secret("made"))]
+    named = {name: {"role": role, "secrets": secrets} for name, role in (("a", "r"), ("b", "r"), ("boss", "all"))}
+    return {"roles": {"r": role, "all": {"publish": "all", "receive": "all"}}, "users": named}
+
+
 @asynccontextmanager
 async def cluster(role):
     """Yield a cluster whose users `a` and `b` have this role, and a function that connects an MQTT client."""
-    secrets = [str(stored_secret("made"))]
-    users = {name: {"role": role, "secrets": secrets} for name, role in (("a", "r"), ("b", "r"), ("boss", "all"))}
-    roles = {"r": role, "all": {"publish": "all", "receive": "all"}}
     config = Config(mqtt=MqttSettings(payloads=[MqttPayload("up/#", "a")]))
-    async with LocalCluster(users={"roles": roles, "users": users}, config=config) as local:
+    async with LocalCluster(users=users(role), config=config) as local:
         port = await local.listen_mqtt()
 
         async def device(user, **login):
@@ -215,3 +219,14 @@ async def test_the_key_is_the_topic_that_the_role_sets():
         assert await retained(local) == [("dev/b", 2)]
         assert await retain(b, "state", b"") == 0
         assert await retained(local) == []
+
+
+@conversation
+async def test_a_device_replaces_its_own_retained_message_after_its_role_has_changed():
+    async with cluster(AIR) as (local, device):
+        a, b = await device("a"), await device("b")
+        assert [await retain(a, "one", b"1"), await retain(a, "two", b"2")] == [0, 0]
+        await local.change_users(users(STATION))
+        assert await retain(b, "one", b"3") == Reason.QUOTA_EXCEEDED
+        assert [await retain(a, "one", b"4"), await retain(a, "two", b"")] == [0, 0]
+        assert await retained(local) == [("one", 4)]
