@@ -24,7 +24,7 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.mqtt_clients import MqttClients
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
-from cluster.connection_point.records import Connection, Refusal
+from cluster.connection_point.records import Connection
 from cluster.connection_point.session_totals import SessionTotals
 from cluster.connection_point.turns import Turns
 from cluster.connection_point.view_changes import ViewChanges
@@ -259,14 +259,11 @@ class ConnectionPoint:
 
     def _publish_will(self, connection: Connection) -> None:
         """Publish what a client has left for its sudden end, if it did not end by itself and its user may still be
-        here. During a recovery nothing can be published."""
+        here."""
         may_publish = self._shared.gate.permission(connection.permission.user, connection.guest) is not None
         for frame in self._mqtt.farewell(connection) if self._mqtt.clients else ():
-            if may_publish and not self._client_requests.must_wait(connection, frame):
-                try:
-                    self._client_requests.handle(connection, frame, self._shared.time_us)
-                except Refusal:
-                    return  # it has no credit, as it has published all that it might
+            if may_publish:
+                self._client_requests.handle(connection, frame, self._shared.time_us)
 
     def gauges(self) -> dict[str, int]:
         """Return the counters, and what is held at the moment."""

@@ -199,7 +199,7 @@ class MqttClients:
             del self.clients[connection.number]
         if connection.session is None:
             return []
-        return client.connection.farewell(connection.session.publications.next_sequence or 1)
+        return client.connection.farewell()
 
     def relayed(self, sender: int, content: AboutClient | AboutFigures) -> None:
         """Take what another connection point says: of its client, or for one of ours."""

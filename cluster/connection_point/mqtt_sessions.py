@@ -58,6 +58,10 @@ class MqttSessions:
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Do what the client's MQTT connection asks for. Raises Refusal."""
+        if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:
+            # A will outlives its connection, so that it is sent again if a slice crashes before it is acknowledged.
+            self._publishers.publish(session, session.permission, frame.publication)
+            return
         durable = session.durable
         if durable is None or not connection.is_mqtt:
             raise Refusal("malformed", f"{type(frame).__name__} is for kept sessions of MQTT")

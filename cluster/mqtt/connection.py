@@ -500,10 +500,9 @@ class MqttConnection:
             return False
         return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive
 
-    def farewell(self, next_sequence: int | None = None) -> list[ClientFrame]:
-        """Return what is published as the client is gone: its will, unless it has said DISCONNECT. next_sequence: as in
-        `Publishing.take_will`."""
-        return self._publishing.take_will(next_sequence)
+    def farewell(self) -> list[ClientFrame]:
+        """Return what is published as the client is gone: its will, unless it has said DISCONNECT."""
+        return [] if self.hello is None else self._publishing.take_will(self.hello.instance)
 
     def goodbye(self) -> Goodbye:
         """Return what ends the connection, and says what becomes of the session."""

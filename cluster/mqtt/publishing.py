@@ -46,7 +46,6 @@ from cluster.wire.frames import (
 from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
 
 _encode = msgspec.msgpack.Encoder().encode
-_length = struct.Struct("<I").pack
 
 DIGEST_PREFIX = "topic:"
 """Begins the replacing key of a topic that is too long to be one."""
@@ -357,18 +356,12 @@ class Publishing:
         # Under an instance of its own: a later sequence would make a repeated QoS 2 message look like a double.
         return DetachedPublication(instance ^ 1 << 63, 1, data, *_validity(packet))
 
-    def take_will(self, next_sequence: int | None = None) -> list[ClientFrame]:
-        """Return what publishes the will, if there is one. next_sequence: if the connection point has not taken
-        everything that was published before."""
+    def take_will(self, instance: int) -> list[ClientFrame]:
+        """Return what publishes the will now, if there is one, as the last publication of this connection."""
         if self._will is None:
             return []
         (packet, data), self._will = self._will, None
-        valid_ms, key = _validity(packet)
-        first = self._next if next_sequence is None else next_sequence
-        self._next += 1
-        lengths, keys = _length(len(data)), [key] if valid_ms else []
-        published = Publish(first, ACKNOWLEDGE_MATCHED, lengths, data, valid_ms, 0, keys)
-        return [published] if valid_ms or not key else [Unpublish(self._link.new_request(), None, 0, key), published]
+        return [PublishAgain(0, DetachedPublication(instance, self._next, data, *_validity(packet)))]
 
 
 def _content(packet: PublishPacket) -> Content:

@@ -626,7 +626,10 @@ class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
 
 
 class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
-    """Repeat a publication of an earlier connection. Done comes when it is acknowledged, or Refused."""
+    """Repeat a publication of an earlier connection. Done comes when it is acknowledged, or Refused.
+
+    request: 0 for the will of a clean session, which gets no answer.
+    """
 
     request: int
     publication: DetachedPublication

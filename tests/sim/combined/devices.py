@@ -203,9 +203,10 @@ class Device(MqttClient):
         await asyncio.sleep(0.2)  # for the way to the home of a persistent session
         if connection.socket.was_lost or not self.run.was_calm(self.login, connection.began):
             return
-        owed = connection.unanswered
+        # Nothing is kept for a closed connection but its will.
+        owed = [] if self.run.has_crashes else connection.unanswered
         if connection.will is not None and connection.said_goodbye:
-            connection.will.must_not_come = True
+            connection.will.must_not_come = not self.run.has_crashes
         elif connection.will is not None:
             owed = [*owed, connection.will]
         for message in filter(self.run.ledger.is_allowed, owed):

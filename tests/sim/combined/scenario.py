@@ -14,7 +14,7 @@ import msgspec
 
 from cluster.config import Config, Layers, MqttSettings
 from cluster.config.sections import ClientLimits, MqttPayload
-from cluster.messages import OperatorRequest
+from cluster.messages import EXIT_POINT, MATCHER, OperatorRequest
 from cluster.users.document import encode
 from tests.sim.client import require
 from tests.sim.combined.devices import Device, Subscriber
@@ -45,7 +45,7 @@ class Run:
         )
         self.network = Network(config, rng)
         self.ledger = Ledger(History(), self.note)
-        self.has_faults, self._upheavals = True, []
+        self.has_faults, self.has_crashes, self._upheavals = True, False, []
         self._token_s = rng.choice((4, 3600))
         self._first = Edition({"boss": Rights()}, {"boss": "boss"})
 
@@ -98,7 +98,7 @@ class Run:
         return role is not None and socket.number in role.machine._mqtt.clients
 
     def was_calm(self, login, since):
-        """Return whether nothing has happened since then that may cost a client what was not acknowledged."""
+        """Return whether nothing has happened since then that may cost a client its will."""
         may_have_expired = login.token_role is not None and self.now - since > self._token_s - 1
         return not may_have_expired and all(moment < since - 1 for moment in self._upheavals)
 
@@ -160,7 +160,9 @@ class Run:
         assembly = self.network.assembly
         peer = self.rng.choice([*sorted(assembly.roles), *assembly.connection_points()])
         self.note(f"{peer} crashes")
-        self._upheavals.append(self.now)
+        self.has_crashes = True
+        if peer.layer not in (MATCHER, EXIT_POINT):
+            self._upheavals.append(self.now)
         self.network.crash(peer)
 
     async def _scale(self):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cluster.messages import OperatorRequest
+from cluster.messages import MATCHER, OperatorRequest, Peer
 from cluster.mqtt.packets import Properties, Will
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User, encode
@@ -14,7 +14,7 @@ from tests.properties.mqtt_world import MqttWorld
 from tests.unit.mqtt.test_kept_sessions import HOUR
 from tests.unit.mqtt.test_timers import WILL, Scripted
 from tests.unit.users.test_guests import DOCUMENT
-from tests.unit.users.test_tokens import token
+from tests.unit.users.test_tokens import NOW_S, token
 
 ROLES = {**DOCUMENT.roles, "lamp": Role(publish="topic == 'lamp/state'")}
 REVOKED = {
@@ -81,3 +81,20 @@ def test_a_user_that_is_removed_from_the_file_is_not_taken_for_a_guest():
 
 def test_a_state_that_was_stored_without_a_login_is_read():
     assert msgspec.msgpack.decode(msgspec.msgpack.encode([{}, {}, None, 0]), type=MqttState) == MqttState()
+
+
+@pytest.mark.parametrize("end", ["drops", "expires"])
+def test_the_will_of_a_clean_session_outlives_the_crash_of_a_matcher(end):
+    world, watcher, _ = connected("tokens")
+    password = token(sub="bo", role="lamp", exp=NOW_S + world.now_ms // 1000 + 2).encode()
+    device = Scripted(world, "clean", 1, username="bo", password=password, will=Will("lamp/state", b"offline"))
+    assembly, starts = world.assembly, []
+    assembly.starter = lambda *start: starts.append(start)
+    world.crash(Peer(MATCHER, 0))
+    if end == "drops":
+        device.drop()
+    world.wait(4)
+    assert (device.socket, watcher.messages()) == (None, [])
+    assembly.spawn(*starts[-1])
+    world.wait(3)
+    assert watcher.messages() == WILL
