@@ -14,8 +14,8 @@ acknowledged ones. That is the least of
 
 So a client that publishes too fast, or malformed publications, is slowed down and never cut off. The window
 opens again with time: `due` names the clients that are to be told. A client that sends more than any window has allowed
-breaks the protocol, and ends with over_credit. An MQTT will is exempt. If a place were reserved for it instead, a
-window of 1 would be closed, and nothing would open it again.
+breaks the protocol, and ends with over_credit. An MQTT will needs no credit (`detached_publishers.py`). If a place
+were reserved for it instead, a window of 1 would be closed, and nothing would open it again.
 
 The window in bytes bounds what is kept for a client, and the pool what is kept for all of them.
 """
@@ -136,11 +136,10 @@ class PublisherCredit:
     def take(self, session: Session, last: int, count: int, size: int) -> None:
         """Count publications that a client has sent, up to the sequence `last`. Raises Refusal if it had no credit."""
         flow, own = self._shared.flow, session.publications
-        # The will of an MQTT client needs no credit; all else is held back by `mqtt/publishing.py`.
-        if last > own.credit_upto + own.is_mqtt:
+        if last > own.credit_upto:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
         # The byte window may have shrunk after the client used it; the configured one is the contract.
-        if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > flow.publish_window_bytes:
+        if own.unacknowledged and own.flight_bytes + size > flow.publish_window_bytes:
             raise Refusal("over_credit", f"more than {flow.publish_window_bytes} bytes are unacknowledged")
         own.flight_bytes += size
         self.pool_bytes += size
