@@ -246,4 +246,8 @@ class Subscriber(MqttClient):
             connection.send(packets.PubackPacket(packet.packet_id))
 
     def missing(self):
-        return self.run.ledger.missing(self.name, self.login) if self.is_persistent else []
+        return (
+            self.run.ledger.missing(self.name, self.login, self.run.owed_since(self.login))
+            if self.is_persistent
+            else []
+        )

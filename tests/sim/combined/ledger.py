@@ -71,8 +71,11 @@ class Ledger:
         require(is_admitted, f"safety: {name} gets #{message.number} {delivery}, which its role excludes")
         return message
 
-    def missing(self, name, login):
-        """Return the numbers of the accepted messages that a durable subscriber is still owed."""
+    def missing(self, name, login, since):
+        """Return the numbers of the accepted messages that a durable subscriber is still owed.
+
+        since: its role must have admitted them from then on, or from when they were sent if that is earlier.
+        """
         got = self.got.get(name, ())
         return [
             message.number
@@ -81,7 +84,7 @@ class Ledger:
             and message.number not in got
             and all(
                 rights and rights.admits(attributes)
-                for rights in self.history.rights(login, message.sent)
+                for rights in self.history.rights(login, min(since, message.sent))
                 for _, attributes in self._versions(message)
                 if attributes
             )

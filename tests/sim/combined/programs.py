@@ -125,7 +125,7 @@ class Reader(Program):
 
     def missing(self):
         self._check_dead_letters()
-        return self.run.ledger.missing(self.name, self.login)
+        return self.run.ledger.missing(self.name, self.login, self.run.owed_since(self.login))
 
     def _check_dead_letters(self):
         for disk in self.run.network.assembly.session_disks.values():

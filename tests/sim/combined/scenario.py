@@ -8,6 +8,7 @@ import random
 import traceback
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from math import inf
 from unittest.mock import patch
 
 import msgspec
@@ -101,6 +102,10 @@ class Run:
         """Return whether nothing has happened since then that may cost a client its will."""
         may_have_expired = login.token_role is not None and self.now - since > self._token_s - 1
         return not may_have_expired and all(moment < since - 1 for moment in self._upheavals)
+
+    def owed_since(self, login):
+        """A token's session that is restored or moved follows a wider role only when its user has logged in again."""
+        return inf if login.token_role is None else min(self._upheavals, default=inf) - 1
 
     async def until(self, condition, what=lambda: "a closed connection stays"):
         began = self.now
