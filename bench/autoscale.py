@@ -1,14 +1,18 @@
-"""The autoscaler under a load that rises and falls tenfold: delay and sizes over time, under one policy or several.
+"""The autoscaler under a load that rises and falls: delay and sizes over time, under one policy or several.
 
     uv run python -m bench.autoscale --pattern cupus --json --plot cupus.png
     uv run python -m bench.autoscale --pattern day --json --plot day.png
     uv run python -m bench.autoscale --pattern tenfold --config configs/cluster.yaml --json --plot tenfold.png
+    uv run python -m bench.autoscale --pattern fourfold --json --plot fourfold.png
 
 cupus: CUPUS's elasticity experiment (cupus-mcs-2015 section 6.1, experiment 2): 5,000 subscriptions, 95 to 1,000
        publications a second, here in steps up and down again. `--factor` multiplies the rates.
 day:   a day in `--seconds`, night to peak tenfold (`--peak`), under the four policies of configs/ one after the other,
        each with a cluster of its own that starts with one slice a layer; their durations are divided by `--quicken`.
 tenfold: a tenth of `--peak`, all of it, and a tenth again, each for a third of the time.
+fourfold: a quarter of `--peak`, rising to all of it and falling again, on slices that have a slow core each (`--share`,
+       see `slow_core.py`), so that growth adds capacity even on a small machine. It has defaults of its own, for a
+       Xeon of 2.0 GHz: on another processor, set `--peak` to twice what one slow matcher carries.
 
 `--config` takes a cluster's configuration, with its sizes to start with and, if no `--policy` is given, the policy that
 it names; ports and data directory are the benchmark's. It runs on a Ray of its own, with `--on-ray` on that of the
@@ -38,7 +42,20 @@ POLICIES = {
     "cupus": ["autoscaler.yaml"],
     "day": ["autoscaler.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml"],
     "tenfold": ["autoscaler.yaml"],
+    "fourfold": ["autoscaler.yaml"],
 }
+FOURFOLD = {
+    "workload": "silbops",
+    "subscriptions": 30_000,
+    "clients": 2,
+    "publishers": 2,
+    "share": 0.2,
+    "burst_ms": 20.0,
+    "peak": 12_000.0,
+    "seconds": 125.0,
+    "quicken": 5.0,
+}
+"""Defaults of that pattern: the matchers limit the cluster, and one of them carries the low rate."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -49,9 +66,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--policy", action="append", type=Path, metavar="FILE", help="several: a run for each")
     parser.add_argument("--seconds", type=float, default=300.0, help="of load")
     parser.add_argument("--factor", type=float, default=1.0, help="multiplies the rates of cupus")
-    parser.add_argument(
-        "--peak", type=float, default=2000.0, help="publications per second at the peak of day and tenfold"
-    )
+    parser.add_argument("--peak", type=float, default=2000.0, help="publications per second at the peak; not of cupus")
+    parser.add_argument("--share", type=float, default=1.0, help="of a core, for each slice; 1: not slowed down")
+    parser.add_argument("--burst-ms", type=float, default=0.0, help="publishers send only at multiples of this time")
     parser.add_argument("--quicken", type=float, default=10.0, help="divides the durations of the policies; 1: none")
     parser.add_argument("--workload", choices=workloads.NAMES, default="opensense")
     parser.add_argument("--subscriptions", type=int, default=5000, help="over all clients")
@@ -79,7 +96,11 @@ def _policies(options: argparse.Namespace) -> list[Path]:
 def main(arguments: list[str] | None = None) -> int:
     """Run from the command line."""
     parser = _parser()
+    if parser.parse_args(arguments).pattern == "fourfold":
+        parser.set_defaults(**FOURFOLD)
     options = parser.parse_args(arguments)
+    if not 0 < options.share <= 1:
+        parser.error("--share is above 0 and at most 1")
     if options.on_ray and options.config is None:
         parser.error("--on-ray needs --config")
     policies = options.policy or _policies(options)
@@ -87,9 +108,11 @@ def main(arguments: list[str] | None = None) -> int:
         points = autoscale_pattern.cupus(options.seconds, options.factor)
     elif options.pattern == "day":
         points = autoscale_pattern.day(options.seconds, options.peak)
+    elif options.pattern == "fourfold":
+        points = autoscale_pattern.fourfold(options.seconds, options.peak)
     else:
         points = autoscale_pattern.tenfold(options.seconds, options.peak)
-    due = autoscale_pattern.due_times(points)
+    due = autoscale_pattern.in_bursts(autoscale_pattern.due_times(points), options.burst_ms)
     material = make_material(options)
     runs, rows = [], []
     for path in policies:

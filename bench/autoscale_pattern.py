@@ -34,6 +34,12 @@ def tenfold(seconds: float, peak: float) -> Points:
     return [(0, low), (third, low), (third, peak), (2 * third, peak), (2 * third, low), (seconds, low)]
 
 
+def fourfold(seconds: float, peak: float) -> Points:
+    """A quarter of the peak, a steady rise to the peak, the peak, a quick fall, and a quarter of it again."""
+    course = ((0, 0.25), (0.05, 0.25), (0.4, 1), (0.5, 1), (0.52, 0.25), (1, 0.25))
+    return [(at * seconds, share * peak) for at, share in course]
+
+
 def day(seconds: float, peak: float) -> Points:
     """A day in so many seconds: quiet at night, a sharp peak at 8 and a broad one at 19 o'clock, 10 times the night."""
 
@@ -42,6 +48,11 @@ def day(seconds: float, peak: float) -> Points:
         return NIGHT + (1 - NIGHT) * max(morning, 0.9 * evening)
 
     return [(seconds * part / DAY_PARTS, peak * share(24 * part / DAY_PARTS)) for part in range(DAY_PARTS + 1)]
+
+
+def in_bursts(due: NDArray[np.float64], burst_ms: float) -> NDArray[np.float64]:
+    """Return the times put off to the next multiple of `burst_ms`; as they are for 0."""
+    return np.ceil(due * 1e3 / burst_ms) * burst_ms / 1e3 if burst_ms else due
 
 
 def due_times(points: Points) -> NDArray[np.float64]:

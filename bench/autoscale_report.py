@@ -91,6 +91,8 @@ def changes(run: PolicyRun) -> list[dict[str, Any]]:
                     "to": decision["targets"][one["layer"]],
                     "triggers": [each["trigger"] for each in proposals if each["wish"] == best],
                 }
+                if one.get("target_grid"):
+                    layers[one["layer"]]["grid"] = one["target_grid"]
         found.append({"operation": entry["operation"], "rate": decision["rate"], "layers": layers})
     return found
 
@@ -116,6 +118,7 @@ def figures_of(options: argparse.Namespace, material: Material, run: PolicyRun) 
         "config": None if options.config is None else options.config.name,
         "seconds": round(seconds, 1),
         "quicken": options.quicken,
+        "share": options.share,
         "workload": options.workload,
         "subscriptions": options.subscriptions,
         "published": len(run.due),
@@ -142,6 +145,7 @@ def figures_of(options: argparse.Namespace, material: Material, run: PolicyRun) 
         "examples": verdict.examples,
         "trouble": run.trouble,
         "publisher_late_ms": quantiles_ms(run.handed - run.due),
+        "p99_ms_by_second": [None if np.isnan(value) else round(value, 1) for value in p99.tolist()],
         "changes": changes(run),
         "sizes": [[round(at - run.begin, 2), sizes] for at, sizes in run.sizes],
     }

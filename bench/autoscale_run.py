@@ -22,10 +22,11 @@ from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
 from autoscaler.policy_file import load_policy
 from bench import load, workloads
-from bench.load import LAST_S, Log, account, connected_publishers, no_pauses
+from bench.load import LAST_S, PATIENT, Log, account, connected_publishers, no_pauses
 from bench.process import run, wait_until
 from bench.scaling_figures import Floats
 from bench.scaling_oracle import Arrived, Expected, arrived, expect, notifications_due
+from bench.slow_core import slowed
 from bench.workers import Workers
 from cluster.admin import Admin
 from cluster.config import ClientPort, Config, Metrics, load_config
@@ -121,12 +122,14 @@ async def _publisher(
     pipe.send(None)
     begin: float = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
     no_pauses()
-    handed = array("d")
+    handed, before = array("d"), None
     for number, after in enumerate(np.frombuffer(due, np.float64).tolist()):
-        await wait_until(begin + after)
+        if after != before:  # the publications of a burst leave together
+            await asyncio.sleep(0)
+            await wait_until(begin + after)
+            before = after
         handed.append(time.monotonic())
         await clients[number % publishers].publish(publications[number % len(publications)], ack="none")
-        await asyncio.sleep(0)
     await account(clients, handed.tobytes(), pipe)
 
 
@@ -185,6 +188,7 @@ def configuration(options: argparse.Namespace, directory: str, policy: Path) -> 
         client_limits=replace(limits, subscriptions=max(limits.subscriptions, each)),
         ray=base.ray if options.on_ray else replace(base.ray, address=None),
         metrics=replace(base.metrics, port=0),
+        timing=base.timing if options.share == 1 else PATIENT,
         autoscaler=str(policy),
     )
 
@@ -199,13 +203,20 @@ async def drive(options: argparse.Namespace, material: Material, policy_path: Pa
         used.write_bytes(msgspec.json.encode(policy))
         async with launch(configuration(options, directory, used), fresh=True) as broker:
             workers = Workers()
+            slowing = None
             try:
+                if options.share < 1:  # or it would size the cluster for the subscribing, on fast cores
+                    await broker.admin.autoscaler("pause")
                 filters, urls = material.filters, broker.endpoints
                 shares = [filters[place :: options.clients] for place in range(options.clients)]
                 workers.start("subscribers", load.subscribers, urls, shares, options.publishers)
                 await workers.receive("subscribers")
                 workers.start("publisher", publisher, urls, material.publications, options.publishers, due.tobytes())
                 await workers.receive("publisher")
+                if options.share < 1:
+                    slowing = await slowed(options.share)
+                    await asyncio.sleep(policy.look_back_period_s)
+                    await broker.admin.autoscaler("resume")
                 initial = (await broker.admin.autoscaler())["observed"]
                 begin = time.monotonic() + 0.2
                 workers.send("publisher", begin)
@@ -218,9 +229,13 @@ async def drive(options: argparse.Namespace, material: Material, policy_path: Pa
                 workers.send("publisher", None)
                 await watch(broker.admin, options, begin, initial)
                 end = time.monotonic()
+                if slowing is not None and slowing.done():
+                    wrong.append(f"new slices were not slowed down: {slowing.exception()!r}")
                 operations = await broker.admin.transitions()
                 explained = await broker.admin.autoscaler("explain", count=KEPT)
             finally:
+                if slowing is not None:
+                    slowing.cancel()
                 workers.close()
     return PolicyRun(
         policy,

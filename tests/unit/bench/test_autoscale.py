@@ -15,7 +15,11 @@ from autoscaler.policy_file import load_policy
 from bench import autoscale, autoscale_pattern, autoscale_plot, autoscale_report, autoscale_run
 from bench.autoscale_run import Material, PolicyRun
 from bench.scaling_oracle import Arrived, Expected
+from bench.slow_core import SlowCore, slow_down
 from cluster.config import Layers, load_config
+from cluster.messages import Peer
+from tests.unit.actors.test_shells import sockets
+from tests.unit.conversation import conversation
 
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
 
@@ -39,6 +43,45 @@ def test_a_day_goes_from_night_to_peak_tenfold() -> None:
     rates = [rate for _, rate in autoscale_pattern.day(96, 1000)]
     assert (max(rates), min(rates)) == (pytest.approx(1000), pytest.approx(100, rel=0.01))
     assert rates.index(max(rates)) == 32  # at 8 o'clock
+
+
+def test_fourfold_rises_and_falls_in_bursts() -> None:
+    due = autoscale_pattern.due_times(autoscale_pattern.fourfold(100, 400))
+    assert np.histogram(due, [0, 1, 45, 46, 99, 100])[0].tolist()[::2] == pytest.approx([100, 400, 100], abs=1)
+    bursts = autoscale_pattern.in_bursts(due, 20)
+    assert len(np.unique(bursts)) <= 5000
+    assert ((bursts - due >= -1e-9) & (bursts - due <= 0.02 + 1e-9)).all()
+
+
+def test_a_slow_core_sleeps_for_the_rest_of_its_time_and_is_credited_for_oversleeping() -> None:
+    used, slept = [0.0], []
+    core = SlowCore(
+        0.25, processor_s=lambda: used[0], clock_s=lambda: sum(slept) + len(slept), sleep=slept.append
+    )  # each sleep takes a second too long
+    for used[0] in (50.0, 52.0, 53.0):
+        core.pause()
+    assert slept == [6, 2]
+
+
+@conversation
+async def test_a_slice_reports_the_pauses_of_its_slow_core_as_useful_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    hours = [0]
+
+    class Core:
+        def pause(self) -> None:
+            hours[0] += 1
+
+    async with sockets() as cluster:
+        shell = cluster.shells[Peer("matcher", 0)]
+        slow = type("Slow", (type(shell),), {})
+        slow_down(slow, Core())
+        before_ns = shell.measures.useful_ns
+        with monkeypatch.context() as patch:
+            patch.setattr(shell, "__class__", slow)
+            patch.setattr("actors.shell.perf_counter_ns", lambda: hours[0] * 3600 * 10**9)
+            shell._flush()
+            shell._drain()
+        assert (hours[0], shell.measures.useful_ns - before_ns) == (1, 3600 * 10**9)
 
 
 def test_cupus_is_seven_rates() -> None:
@@ -89,6 +132,7 @@ OPTIONS = argparse.Namespace(
     pattern="day",
     config=None,
     quicken=1.0,
+    share=1.0,
     workload="opensense",
     subscriptions=1,
     target_ms=100.0,

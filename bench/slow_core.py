@@ -1,0 +1,96 @@
+"""Gives each slice of a running cluster a slow core of its own, for benchmarks of latency and of the autoscaler.
+
+At the end of every turn, before it sends its output, a slice sleeps for as long as that turn would have taken longer
+on the slow core. The sleep is part of the turn, so the slice reports it as useful time.
+
+`bench/throttle.py` stops processes from outside instead. That needs no help from them and is exact for throughput, but
+its pauses are long and mostly fall between turns: a slice at its limit would look idle to the autoscaler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from cluster.messages import COORDINATOR
+
+LOOK_S = 0.5
+
+
+class SlowCore:
+    """Stretches the processor time of the calling thread by 1 / share."""
+
+    def __init__(
+        self,
+        share: float,
+        *,
+        processor_s: Callable[[], float] = time.thread_time,
+        clock_s: Callable[[], float] = time.perf_counter,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._extra = 1 / share - 1
+        self._processor_s, self._clock_s, self._sleep = processor_s, clock_s, sleep
+        self._used_s: float | None = None
+        self._debt_s = 0.0
+
+    def pause(self) -> None:
+        """Sleep for the work since the last call; the first call only starts counting. Oversleeping is credited."""
+        if self._used_s is not None:
+            self._debt_s += (self._processor_s() - self._used_s) * self._extra
+        if self._debt_s > 0:
+            began_s = self._clock_s()
+            self._sleep(self._debt_s)
+            self._debt_s -= self._clock_s() - began_s
+        self._used_s = self._processor_s()
+
+
+def slow_down(shell_class: Any, core: SlowCore) -> None:
+    """Make the shells of this class pause in each turn, before they flush their output."""
+    drain, flush = shell_class._drain, shell_class._flush
+    in_turn = False
+
+    def slow_drain(shell: Any) -> None:
+        nonlocal in_turn
+        in_turn = True
+        try:
+            drain(shell)
+        finally:
+            in_turn = False
+
+    def slow_flush(shell: Any) -> None:
+        if in_turn:  # a tick flushes as well, but that does not count as useful time
+            core.pause()
+        flush(shell)
+
+    shell_class._drain, shell_class._flush = slow_drain, slow_flush
+
+
+def _install(_actor: object, share: float) -> None:
+    from actors.shell import Shell
+
+    slow_down(Shell, SlowCore(share))
+
+
+async def slowed(share: float) -> asyncio.Task[None]:
+    """Slow down every slice and spare of the launched cluster; return the task that does so for later ones."""
+    import ray
+
+    seen: set[str] = set()
+
+    async def look() -> None:
+        names = set(await asyncio.to_thread(ray.util.list_named_actors))
+        for name in sorted(names - seen):
+            if not name.startswith(COORDINATOR):
+                actor = await asyncio.to_thread(ray.get_actor, name)
+                await actor.__ray_call__.remote(_install, share)
+        seen.update(names)
+
+    async def watch() -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            await look()
+
+    await look()
+    return asyncio.create_task(watch())
