@@ -25,7 +25,8 @@ L * WAKES / (L + WAKES). On a machine with two cores a matcher took 320 us a pub
 62,000 a second; with the first figure as `a` the limit would seem to be 3,000 a second. Wake-ups count as useful time
 in measurements, but not when a layer is sized, as they become fewer when there is more to do.
 
-The first coefficients are from the processor time by layer that `bench.sweep` measures, on a Xeon of 2.0 GHz.
+The first coefficients are from the processor time by layer that `bench.sweep` measures, on a Xeon of 2.0 GHz; `u` is
+from the useful time while the clients of `bench.autoscale` subscribe.
 """
 
 from __future__ import annotations
@@ -58,9 +59,9 @@ NAMES: Final[dict[str, tuple[str, ...]]] = {
 }
 
 PRIOR: Final[Coefficients] = {
-    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 5e-5, "w": 2e-4},
-    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-6, "w": 2e-4},
-    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 2e-5, "w": 2e-4},
+    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 1.3e-4, "w": 2e-4},
+    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-5, "w": 2e-4},
+    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 3e-5, "w": 2e-4},
     EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "w": 2e-4},
 }
 

@@ -36,6 +36,7 @@ class Trial(NamedTuple):
     before, promised: useful share of the busiest slice for one publication a second: measured before, expected after.
     done:             publications a second that an overloaded layer processed before; None for any other layer.
     times:            how many times as many were expected after.
+    rate:             publications a second before.
     """
 
     begun_s: float
@@ -46,6 +47,7 @@ class Trial(NamedTuple):
     promised: float
     done: float | None
     times: float
+    rate: float
 
 
 class Block(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,7 +94,7 @@ class Effectiveness:
             if now is not None and then is not None and now.utilization > 0:
                 promised = before * then.utilization / now.utilization
                 times = then.capacity_per_s / now.capacity_per_s
-        self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times)
+        self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times, rate)
 
     def judge(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
         """Judge growths that have had enough time; return a sentence for each finding.
@@ -191,6 +193,8 @@ def _gain(trial: Trial, scene: Scene) -> float | None:
         if not trial.done or done is None or trial.times <= 1:
             return None  # it was not overloaded before, or its output is not known
         return (done / trial.done - 1) / (trial.times - 1)
+    if rate * CHANGED <= trial.rate:
+        return None  # wake-ups weigh more on each of fewer publications, and would hide the gain
     if trial.promised >= trial.before:
         return None  # no gain was expected: it grew for another reason than load
     return (trial.before - busy.value / rate) / (trial.before - trial.promised)

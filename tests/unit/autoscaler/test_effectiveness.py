@@ -45,6 +45,14 @@ def test_growth_that_brought_nothing_is_blocked() -> None:
     assert made.decide(102, at(4, 0.9)).targets == {"matcher": 8}
 
 
+def test_growth_is_not_judged_after_the_load_has_fallen() -> None:
+    made = decider(policy(guards=GUARDS))
+    made.decide(0, seen({"matcher": 2}, busy={"matcher": 0.9}, publications_per_s=4000.0))
+    for at in (1, 2):  # mostly wake-ups
+        assert made.decide(at, seen({"matcher": 4}, busy={"matcher": 0.5}, publications_per_s=1000.0)).notes == ()
+    assert made.effectiveness.blocks == {}
+
+
 def test_growth_that_brought_what_was_promised_is_not_blocked() -> None:
     made = decider(policy(guards={"warmup_s": 0, "min_gain": 0.5, "block_s": 100}))
     made.decide(0, seen({"matcher": 2}, busy={"matcher": 1.0}, publications_per_s=100.0))
