@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from actors.commands.choosing import given_config
 from actors.commands.failures import Interrupted
-from actors.commands.operations import duration
+from actors.commands.operations import duration, grid_words, has_copies
 from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import lost_members, mqtt_line
@@ -243,7 +243,12 @@ class Incidents:
 def what_there_is(document: dict[str, Any]) -> str:
     """Return what a cluster has, by its status document, as `2 matchers, 1 durable session`."""
     layers = Counter(row["layer"] for row in document["members"])
-    parts = [plural(count, layer.replace("_", " ")) for layer, count in layers.items() if count > 1 or layer == MATCHER]
+    grid = f" ({grid_words(document['matcher_grid'])})" if has_copies(document) else ""
+    parts = [
+        plural(count, layer.replace("_", " ")) + (grid if layer == MATCHER else "")
+        for layer, count in layers.items()
+        if count > 1 or layer == MATCHER
+    ]
     valid = sum(row.get("counters", {}).get("valid_publications", 0) for row in document["members"])
     kept = {"durable session": document.get("durable_sessions", 0), "valid publication": valid}
     return ", ".join([*parts, *(plural(count, noun) for noun, count in kept.items() if count)])

@@ -21,6 +21,25 @@ def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
     return ", ".join(parts) or "no change"
 
 
+def grid_words(grid: Document) -> str:
+    """Return a matcher grid for people: `2 partitions x 3 copies`."""
+    copies = "1 copy" if grid["copies"] == 1 else f"{grid['copies']} copies"
+    return f"{plural(grid['partitions'], 'partition')} x {copies}"
+
+
+def has_copies(status: Document) -> bool:
+    """Return whether a status document's matchers have more than one copy."""
+    grid = status.get("matcher_grid")
+    return grid is not None and grid["copies"] > 1
+
+
+def grid_change(before: Document | None, after: Document | None, arrow: str = "->") -> str:
+    """Return ` (2 x 1 -> 1 x 4)`, partitions by copies; nothing unless one of the grids has copies."""
+    if before is None or after is None or before == after or max(before["copies"], after["copies"]) == 1:
+        return ""
+    return " (" + f" {arrow} ".join(f"{one['partitions']} x {one['copies']}" for one in (before, after)) + ")"
+
+
 def size(count: int) -> str:
     """Return a number of bytes for people: `999 B`, `1.5 kB`, `12 MB`."""
     number = float(count)

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from actors.commands.choosing import chosen_config
-from actors.commands.operations import describe_operation, duration, table
+from actors.commands.operations import describe_operation, duration, grid_words, has_copies, table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.commands.top import look
@@ -133,6 +133,8 @@ def lost_members(document: dict[str, Any]) -> list[str]:
 def describe(document: dict[str, Any]) -> str:
     """Return the status document as text: a summary, and a line for each slot with its counters."""
     summary = [f"cluster {document.get('name')}: {document.get('state')}", f"view {document.get('epoch')}"]
+    if has_copies(document):
+        summary.append(f"matchers in {grid_words(document['matcher_grid'])}")
     if "sessions" in document:
         summary.append(plural(document["sessions"], "client"))
     if document.get("lost"):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from actors.commands.operations import changes, duration, size
+from actors.commands.operations import changes, duration, grid_change, grid_words, has_copies, size
 from actors.commands.options import plural
 from cluster.messages import CONNECTION_POINT, MATCHER
 
@@ -50,7 +50,10 @@ class TopView:
 
 @dataclass(frozen=True)
 class _Row:
-    """One line of the table. who: the layer, or the layer and the slot. of: its measures. use: what it is ranked by."""
+    """One line of the table. who: the layer, or the layer and the slot. of: its measures. use: what it is ranked by.
+
+    partition: of a matcher, if it is known.
+    """
 
     layer: str
     who: str
@@ -58,6 +61,7 @@ class _Row:
     pid: str
     of: Document
     is_layer: bool = False
+    partition: int | None = None
 
     @property
     def use(self) -> float:
@@ -124,6 +128,8 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         while len(parts) > 1 and len(GAP.join(parts)) > width:
             parts.pop()
         lines.append([(GAP.join(parts), "")])
+    if has_copies(status):
+        lines.append([(f"matchers: {grid_words(status['matcher_grid'])}", "")])
     if view.trouble:
         lines.append([(view.trouble, "red")])
     recovery = status.get("recovery")
@@ -179,25 +185,45 @@ def _rows(view: TopView) -> list[list[_Row]]:
         counters = member.get("counters", {})
         measures = {name: counters.get(name) for name in HELD} | member.get("measures", {})
         who = f"{layer.replace('_', ' ')} {member['slot']}"
-        row = _Row(layer, who, str(member.get("state")), str(member.get("pid", "-")), measures)
+        partition = member.get("partition")
+        if partition is not None and has_copies(view.status):
+            who += f", partition {partition}"
+        row = _Row(layer, who, str(member.get("state")), str(member.get("pid", "-")), measures, partition=partition)
         groups.setdefault(layer, []).append(row)
     return list(groups.values())
 
 
 def _whole(rows: list[_Row], shown: int) -> _Row:
-    """Return the row of a layer: the busiest slice's time, and sums; what every matcher does is not summed up."""
+    """Return the row of a layer: the busiest slice's time, and sums that count nothing twice."""
     first = rows[0]
     measures = {}
     for name in {name for row in rows for name in row.of}:
         values = [value for value in (row.of.get(name) for row in rows) if value is not None]
-        everywhere = name == "useful_share" or (name == "publications_per_s" and first.layer == MATCHER)
-        measures[name] = (max(values) if everywhere else sum(values)) if values else None
+        if not values:
+            measures[name] = None
+        elif name == "useful_share":
+            measures[name] = max(values)
+        elif first.layer == MATCHER and name == "publications_per_s":  # every partition gets all of them
+            measures[name] = max(sum(copies) for copies in _by_partition(rows, name))
+        elif first.layer == MATCHER and name == "subscriptions":  # every copy holds all of its partition's
+            measures[name] = sum(max(copies) for copies in _by_partition(rows, name))
+        else:
+            measures[name] = sum(values)
     count = len(rows)
     who = f"{first.layer.replace('_', ' ')}s {count}" + (f", {shown} shown" if shown < count else "")
     worst = next((row.state for row in rows if row.state == "lost"), None)
     states = {row.state for row in rows}
     state = worst or (states.pop() if len(states) == 1 else "changing")
     return _Row(first.layer, who, state, "", measures, is_layer=True)
+
+
+def _by_partition(rows: list[_Row], name: str) -> list[list[float]]:
+    """Return a measure of the copies of each partition. Without known partitions, every matcher is one."""
+    groups: dict[int | None, list[float]] = {}
+    for row in rows:
+        groups.setdefault(row.partition, []).append(row.of.get(name) or 0)
+    apart = groups.pop(None, [])
+    return list(groups.values()) or [[value] for value in apart]
 
 
 def _fitting(groups: list[list[_Row]], room: int) -> list[_Row]:
@@ -309,8 +335,13 @@ def _decision(entry: Document) -> Segment:
     """Return a line such as `12:31:05 matcher 2 -> 3, done`."""
     decision = entry["decision"]
     at = datetime.fromtimestamp(decision["at_s"]).strftime("%H:%M:%S")
-    sizes = {one["layer"]: one["size"] for one in decision.get("layers", ())}
-    steps = [f"{layer} {sizes.get(layer, '?')} -> {target}" for layer, target in decision.get("targets", {}).items()]
+    layers = {one["layer"]: one for one in decision.get("layers", ())}
+    steps = []
+    for layer, target in decision.get("targets", {}).items():
+        one = layers.get(layer, {})
+        steps.append(
+            f"{layer} {one.get('size', '?')} -> {target}{grid_change(one.get('grid'), one.get('target_grid'))}"
+        )
     if not steps:
         return f" {at} {'held: ' + decision['held'] if decision.get('held') else 'stays'}", "dim"
     outcome = ", ".join(filter(None, [*steps, entry.get("outcome", ""), entry.get("reason", "")]))

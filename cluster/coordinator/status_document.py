@@ -57,7 +57,7 @@ class StatusDocument:
             "recoveries": self._recoveries.recoveries,
             "operation": None if operation is None else msgspec.to_builtins(self._operations.shown(operation)),
             "metrics_address": metrics_address or None,
-            "measures": of_cluster(pairs),
+            "measures": of_cluster(pairs, () if view is None else view.partitions),
             "members": members,
         }
         if process is not None:

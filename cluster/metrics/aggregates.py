@@ -5,7 +5,7 @@ They are calculated from the last two reports of each slice, by its own clock. (
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, EXIT_POINT, MATCHER, Peer, Report
@@ -71,19 +71,25 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
     return found
 
 
-def of_cluster(pairs: Mapping[Peer, Pair]) -> dict[str, Any]:
-    """Return what the cluster does as a whole: its books, delays in ms, and by layer its slices' sums and extremes."""
+def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] = ()) -> dict[str, Any]:
+    """Return what the cluster does as a whole: its books, delays in ms, and by layer its slices' sums and extremes.
+
+    partitions: the slots of each partition's copies; without them every matcher is a partition.
+    """
     connection_points = [pair for peer, pair in pairs.items() if peer.layer == CONNECTION_POINT]
     slices = of_slices(pairs)
     layers = {}
     for layer in DATA_LAYERS:
         own = [one for peer, one in slices.items() if peer.layer == layer]
-        # Each publication goes to every matcher, and through one slice of any other layer.
-        together = max if layer == MATCHER else sum
+        # Each publication goes to one copy of every partition, and through one slice of any other layer.
+        rates = {peer.slot: one["publications_per_s"] or 0.0 for peer, one in slices.items() if peer.layer == layer}
+        groups = (partitions or [[slot] for slot in rates]) if layer == MATCHER else [list(rates)]
         layers[layer] = {
             "reporting": len(own),
             "useful_share_max": max(_known(own, "useful_share"), default=None),
-            "publications_per_s": together(_known(own, "publications_per_s") or [0.0]),
+            "publications_per_s": max(
+                (sum((rates.get(slot, 0.0) for slot in slots), 0.0) for slots in groups), default=0.0
+            ),
             "notifications_per_s": sum(_known(own, "notifications_per_s")),
             "backlog_messages": sum(one["backlog_messages"] for one in own),
             "backlog_bytes": sum(one["backlog_bytes"] for one in own),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from configs.grafana.boards import Board, Panel, Query, Row
-from configs.grafana.promql import MARKS, buckets, mean, quantile, rate, total
+from configs.grafana.promql import MARKS, buckets, greatest, mean, quantile, rate, total
 
 CHOSEN = 'layer=~"$layer"'
 ACCESS_POINTS = 'layer="access_point"'
@@ -50,8 +50,8 @@ LOAD = Row(
         ),
         Panel(
             "Publications",
-            "Publications a second that each slice has accepted, routed, searched or released. Every matcher searches "
-            "all.",
+            "Publications a second that each slice has accepted, routed, searched or released. Every partition of the "
+            "matchers searches all of them, and its copies share them.",
             (
                 Query(rate("publications_accepted_total", by="slot"), "connection_point {{slot}}"),
                 Query(rate("publications_routed_total", by="slot"), "access_point {{slot}}"),
@@ -116,12 +116,21 @@ MATCHERS = Row(
     "Matchers",
     (
         Panel(
+            "Grid",
+            "Partitions split the subscriptions: add them for memory and frequent subscription changes. Copies split "
+            "the publications: add them for throughput and failover. Matchers are partitions times copies.",
+            (Query(greatest("matcher_partitions"), "partitions"), Query(greatest("matcher_copies"), "copies")),
+            unit="none",
+            kind="steps",
+            decimals=0,
+            width=6,
+        ),
+        Panel(
             "Subscriptions",
-            "Subscriptions that each matcher holds. They are dealt out evenly; during a view change those that move "
-            "count twice.",
+            "Subscriptions that each matcher holds. Partitions share them evenly, and the copies of a partition hold "
+            "the same ones.",
             (Query(total("subscriptions", by="slot", of=MATCHERS_ONLY), MATCHER),),
-            kind="stacked",
-            width=8,
+            width=6,
         ),
         Panel(
             "Memory of subscriptions",
@@ -131,14 +140,14 @@ MATCHERS = Row(
                 Query(total("subscription_bytes", by="slot"), "normal forms of {{slot}}"),
             ),
             unit="bytes",
-            width=8,
+            width=6,
         ),
         Panel(
             "Hits",
             "Subscriptions found to match, a second.",
             (Query(rate("hits_total", by="slot"), MATCHER),),
             unit="cps",
-            width=8,
+            width=6,
         ),
     ),
 )

@@ -144,8 +144,12 @@ SIZE = Row(
     (
         Panel(
             "Slices",
-            "Slices of each layer. Marks on the time axis: view changes (blue) and recoveries (red).",
-            (Query(greatest("slices", by="layer"), "{{layer}}"),),
+            "Slices of each layer; matchers are partitions times copies. Marks on the time axis: view changes (blue) "
+            "and recoveries (red).",
+            (
+                Query(greatest("slices", by="layer"), "{{layer}}"),
+                Query(greatest("matcher_copies"), "matcher copies"),
+            ),
             unit="none",
             kind="steps",
             width=8,

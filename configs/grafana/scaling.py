@@ -28,11 +28,14 @@ PROPOSALS = Row(
         ),
         Panel(
             "Decision and slices",
-            "Slices that the autoscaler decided on, slices asked of the coordinator, and slices that run.",
+            "Slices that the autoscaler decided on, slices asked of the coordinator, and slices that run. "
+            "Matchers are counted in processes: partitions times copies.",
             (
                 Query(greatest("desired_replicas", by="layer", of=f"{CHOSEN},{DECISION}"), "{{layer}}: decision"),
                 Query(greatest("slices_wanted", by="layer", of=CHOSEN), "{{layer}}: asked for"),
                 Query(greatest("slices", by="layer", of=CHOSEN), "{{layer}}: there"),
+                Query(greatest("matcher_partitions"), "matcher partitions"),
+                Query(greatest("matcher_copies"), "matcher copies"),
             ),
             unit="none",
             kind="steps",

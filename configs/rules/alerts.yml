@@ -66,9 +66,9 @@ groups:
         annotations:
           summary: "{{ $labels.layer }} {{ $labels.slot }} works {{ $value | humanizePercentage }} of its time"
           description: >-
-            `kittiwake scale` the layer. If more slices of it do not help, what each of them does for every publication
-            weighs more than its share of the subscriptions: see the serial fraction on the board Kittiwake /
-            Autoscaler.
+            `kittiwake scale` the layer. Matchers that are busy with publications need copies (`matcher_copies`), and
+            those that are busy with subscription changes need partitions (`matchers`). If more slices do not help, see
+            the serial fraction on the board Kittiwake / Autoscaler.
       # For a quarter of an hour the policy's own limits (max_replicas, budget, gates) have prevented growth. Proposals are
       # fractions, and a policy's tolerance ignores those up to a tenth above the present size.
       - alert: KittiwakeWantsMoreSlices

@@ -19,6 +19,7 @@ from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_password, stored_secret
+from tests.unit.control import Control, layers
 from tests.web.console_site import console_of
 from tests.written_rows import write_rows
 
@@ -260,6 +261,20 @@ async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
     ]
     members["connection_point"] |= {"incarnation": 99, "counters": {}}
     assert findings(80)[-1].startswith("Connection point 0 was restarted")
+
+
+def test_the_screens_show_the_matcher_grid():
+    control = Control(layers(2)).serve()
+    control.ask("scale", matchers=1, matcher_copies=2)
+    control.settle()
+    status = control.machine.status()
+    screen = cluster_screen(status, None, [], 0.0)
+    (matchers,) = [one for one in screen["layers"] if one["layer"] == "matcher"]
+    assert matchers["grid"] == "1 partition x 2 copies"
+    assert [one["partition"] for one in matchers["slices"]] == [0, 0]
+    sized = size_screen([sample_of(status, 0.0)], None, [control.operation()])
+    assert sized["grid"] == {"partitions": 1, "copies": 2}
+    assert sized["operations"][0]["what"] == "Matchers 2 → 2 (2 x 1 → 1 x 2)"
 
 
 def test_the_size_screen_tells_each_change_with_its_reason_and_the_last_decision():

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from actors.commands.operations import changes, duration, phases
+from actors.commands.operations import changes, duration, grid_change, grid_words, phases
 from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
 from cluster.admin import Document
-from cluster.messages import CONNECTION_POINT, DATA_LAYERS
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 
 LOSSES: Final = {
     "dropped_oldest": "Notifications dropped from a full queue (drop_oldest)",
@@ -34,6 +34,7 @@ class LoadSample(NamedTuple):
     slices, use: by layer, how many slices there are, and the share of time in which the busiest one works.
     losses:      the counters of LOSSES, by counter, slot and incarnation.
     incarnations: of the connection points, by slot; None for one that is starting.
+    grid:        of the matchers, partitions and copies.
     """
 
     at_s: float
@@ -43,6 +44,7 @@ class LoadSample(NamedTuple):
     use: dict[str, float | None]
     losses: Counter[tuple[str, int, int]]
     incarnations: dict[int, int | None]
+    grid: Document | None = None
 
 
 def sample_of(status: Document | None, at_s: float) -> LoadSample:
@@ -65,6 +67,7 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
         {layer: measures["useful_share_max"] for layer, measures in layers.items()},
         Counter(losses),
         {one["slot"]: one.get("incarnation") for one in status["members"] if one["layer"] == CONNECTION_POINT},
+        status.get("matcher_grid"),
     )
 
 
@@ -107,6 +110,7 @@ def size_screen(samples: Sequence[LoadSample], explained: Document | None, opera
             }
             for layer in DATA_LAYERS
         ],
+        "grid": next((one.grid for one in reversed(samples) if one.grid is not None), None),
         "autoscaler": explained and {name: explained[name] for name in ("policy", "mode", "paused", "trouble")},
         "decisions": [_decision(entry) for entry in reversed(told[-CHANGES_SHOWN:])],
         "operations": [_operation(operation) for operation in reversed(operations[-CHANGES_SHOWN:])],
@@ -167,6 +171,7 @@ def _layer(layer: str, status: Document) -> Document:
         {
             "slot": member["slot"],
             "state": member["state"],
+            "partition": member.get("partition"),
             "subscriptions": member.get("counters", {}).get("subscriptions"),
             "clients": member.get("counters", {}).get("sessions"),
             **member.get("measures", {}),
@@ -174,10 +179,12 @@ def _layer(layer: str, status: Document) -> Document:
         for member in status["members"]
         if member["layer"] == layer
     ]
+    grid = status.get("matcher_grid")
     slices.sort(key=lambda one: (one["state"] == "serving", -(one.get("useful_share") or 0)))
     return {
         "layer": layer,
         "count": len(slices),
+        "grid": grid_words(grid) if layer == MATCHER and grid else None,
         "backlog": status["measures"]["layers"][layer]["backlog_messages"],
         "slices": sorted(slices[:SLICES_SHOWN], key=lambda one: one["slot"]),
     }
@@ -185,10 +192,15 @@ def _layer(layer: str, status: Document) -> Document:
 
 def _operation(operation: Document) -> Document:
     former, wanted = operation["former"], operation["wanted"]
+    before, after = (
+        {"partitions": len(slots.get(MATCHER, ())) // copies, "copies": copies}
+        for slots, copies in ((former, operation.get("former_copies", 1)), (wanted, operation.get("copies", 1)))
+    )
+    grids = {MATCHER: grid_change(before, after, "→")}
     resized = [
-        f"{layer.replace('_', ' ')}s {len(former[layer])} → {len(wanted[layer])}"
+        f"{layer.replace('_', ' ')}s {len(former[layer])} → {len(wanted[layer])}{grids.get(layer, '')}"
         for layer in former
-        if len(former[layer]) != len(wanted[layer])
+        if len(former[layer]) != len(wanted[layer]) or grids.get(layer)
     ]
     kept = ("number", "state", "reason", "groups_moved", "groups_minimum", "entries", "duration_ms")
     return {
@@ -198,14 +210,24 @@ def _operation(operation: Document) -> Document:
     }
 
 
+def _because(layer: Document) -> str:
+    """Return why the autoscaler changes a layer."""
+    shapes = [stage["reason"] for stage in layer["stages"] if stage["name"] == "grid" and stage["blocked"] is None]
+    return str(shapes[0] if shapes else layer["why_not_less" if layer["target"] > layer["size"] else "why_not_more"])
+
+
 def _decision(entry: Document) -> Document:
     decision = entry["decision"]
     changed = [one for one in decision["layers"] if one["layer"] in decision["targets"]]
     if changed:
-        text = ", ".join(f"{one['layer'].replace('_', ' ')}s {one['size']} → {one['target']}" for one in changed)
+        text = ", ".join(
+            f"{one['layer'].replace('_', ' ')}s {one['size']} → {one['target']}"
+            + grid_change(one.get("grid"), one.get("target_grid"), "→")
+            for one in changed
+        )
     else:
         text = f"no change: {decision['held']}" if decision["held"] else "all sizes stay"
-    because = [one["why_not_less" if one["target"] > one["size"] else "why_not_more"] for one in changed]
+    because = [_because(one) for one in changed]
     return {
         "at_s": entry["since_s"],
         "what": text.capitalize(),

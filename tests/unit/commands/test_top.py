@@ -22,9 +22,12 @@ from click.testing import CliRunner
 
 import actors.asking
 from actors.cli import main
+from actors.commands.broker import what_there_is
+from actors.commands.status import describe
 from actors.commands.top import GIVE_SCREEN, TAKE_SCREEN, Live
 from actors.commands.top_view import TopView, number, screen
 from autoscaler.decision import Decision, LayerDecision
+from autoscaler.grid import Grid
 from cluster.admin import Admin
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, MATCHER
@@ -128,6 +131,30 @@ def test_a_wide_screen_shows_all() -> None:
         " 3 matcher +2 +3 -1, exit point +1: aborted in 4.3 s; matcher 2 lost",
         " 3 matcher +2 +3 -1, exit point +1: done in 4.3 s",
     ]
+
+
+def test_the_grid_is_shown_and_nothing_is_counted_twice() -> None:
+    members = [
+        {
+            "layer": MATCHER,
+            "slot": slot,
+            "state": "serving",
+            "partition": slot % 2,
+            "counters": {"subscriptions": 1000},
+            "measures": {"publications_per_s": 100.0},
+        }
+        for slot in range(6)
+    ]
+    status = {"state": "serving", "matcher_grid": {"partitions": 2, "copies": 3}, "members": members}
+    layer = LayerDecision(layer=MATCHER, size=6, target=6, grid=Grid(6, 1), target_grid=Grid(2, 3))
+    decision = msgspec.to_builtins(Decision(at_s=0, epoch=1, layers=(layer,), targets={MATCHER: 6}))
+    lines = [" ".join(line.split()) for line in screen(TopView(AT, status, (), [{"decision": decision}]), 132, 60)]
+    assert lines[1] == "matchers: 2 partitions x 3 copies"
+    assert lines[4].endswith("░ 300 2,000")
+    assert lines[6].startswith("matcher 1, partition 1 serving")
+    assert lines[-1].endswith("matcher 6 -> 6 (6 x 1 -> 2 x 3)")
+    assert what_there_is(status) == "6 matchers (2 partitions x 3 copies)"
+    assert "matchers in 2 partitions x 3 copies" in describe(status)
 
 
 @pytest.mark.parametrize("height", HEIGHTS)

@@ -225,6 +225,14 @@ def test_the_status_holds_the_last_interval_of_each_slice_and_of_all() -> None:
     assert json.loads(json.dumps(measures)) == measures
 
 
+def test_the_matchers_rate_adds_up_copies_and_not_partitions() -> None:
+    def pair(count: int) -> tuple[Report, Report]:
+        return Report(0, {}, {}, [], None), Report(1000, {"publications": count}, {}, [], None)
+
+    pairs = {Peer(MATCHER, slot): pair(count) for slot, count in enumerate((60, 60, 40, 40))}
+    assert of_cluster(pairs, ((0, 2), (1, 3)))["layers"][MATCHER]["publications_per_s"] == 100
+
+
 def test_of_no_reports_there_is_nothing_to_say() -> None:
     assert of_slices({}) == {}
     nothing = of_cluster({})

@@ -68,11 +68,11 @@ function figure(name, value, note) {
 }
 
 /** @param {any} layer @param {number} place */
-function layerView({ layer, count: total, backlog, slices }, place) {
+function layerView({ layer, count: total, grid, backlog, slices }, place) {
   return html`
     ${place ? laneView(backlog) : nothing}
     <section class="stack">
-      <div><h2>${capital(layerName(layer))}s</h2><p class="muted">${JOBS[layer]}</p></div>
+      <div><h2>${capital(layerName(layer))}s</h2><p class="muted">${JOBS[layer]}${grid ? `: ${grid}` : nothing}</p></div>
       <ul class="stack">${slices.map((/** @type {any} */ slice) => sliceView(layer, slice))}</ul>
       ${total > slices.length ? html`<p class="muted">and ${total - slices.length} more with less to do</p>` : nothing}
     </section>`;
@@ -88,9 +88,10 @@ function laneView(backlog) {
 }
 
 /** @param {string} layer @param {any} slice */
-function sliceView(layer, { slot, state, useful_share: use, publications_per_s, subscriptions, clients, resident_bytes }) {
+function sliceView(layer, { slot, state, partition, useful_share: use, publications_per_s, subscriptions, clients, resident_bytes }) {
   const level = state === "lost" || use > OVERLOADED ? "bad" : state !== "serving" || use > BUSY ? "warn" : "";
   const facts = [
+    partition != null && `partition ${partition}`,
     publications_per_s != null && `${compact(publications_per_s)}/s`,
     layer === "matcher" && subscriptions != null && plural(subscriptions, "filter"),
     layer === "connection_point" && clients != null && plural(clients, "client"),

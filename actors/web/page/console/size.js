@@ -15,7 +15,7 @@ export const refresh = () => size.load();
 
 export function view() {
   if (!size.data) return failureView(size);
-  const { times, publications_per_s, notifications_per_s, layers, autoscaler, decisions, operations } = size.data;
+  const { times, publications_per_s, notifications_per_s, layers, grid, autoscaler, decisions, operations } = size.data;
   const load = chartView(
     `Publications a second: ${course(publications_per_s, count)}`,
     times,
@@ -23,6 +23,9 @@ export function view() {
     { label: "Notifications a second", scale: "rate", values: notifications_per_s },
   );
   const busiest = [...layers].sort((one, other) => total(other.use) - total(one.use))[0];
+  const growth = busiest.layer === "matcher" && grid
+    ? `matcher_copies=${grid.copies + 1}`
+    : `${busiest.layer}s=${busiest.slices.at(-1) + 1}`;
   return html`
     ${size.failure ? failureView(size) : answerView(autoscaler)}
     <section class="card stack">
@@ -36,7 +39,7 @@ export function view() {
     </div>
     ${autoscaler
       ? commandView("Every stage of a decision", "autoscaler explain")
-      : commandView("Grow the busiest layer", `scale ${busiest.layer}s=${busiest.slices.at(-1) + 1}`)}`;
+      : commandView("Grow the busiest layer", `scale ${growth}`)}`;
 }
 
 /** @param {number[]} values */
@@ -61,6 +64,7 @@ function answerView(autoscaler) {
 
 /** @param {any} layer */
 function layerView({ layer, slices, use, why_not_more, why_not_less }) {
+  const grid = layer === "matcher" ? size.data.grid : null;
   const isLeftAlone = size.data.decisions.length && !why_not_more && !why_not_less;
   const chart = chartView(
     `Slices: ${course(slices, count)}. Busiest in use: ${course(use, percent)}`,
@@ -70,6 +74,7 @@ function layerView({ layer, slices, use, why_not_more, why_not_less }) {
   );
   return html`<section class="card stack">
     <h2>${plural(slices.at(-1), layerName(layer))}</h2>
+    ${grid ? html`<p class="muted">Partitions: ${count(grid.partitions)}. Copies of each: ${count(grid.copies)}.</p>` : nothing}
     ${chart}
     ${isLeftAlone ? html`<p class="muted">The autoscaler's last decision does not concern this layer.</p>` : nothing}
     <dl>
