@@ -51,9 +51,9 @@ FOURFOLD = {
     "publishers": 2,
     "share": 0.2,
     "burst_ms": 20.0,
-    "peak": 12_000.0,
-    "seconds": 125.0,
-    "quicken": 5.0,
+    "peak": 10_000.0,
+    "seconds": 80.0,
+    "quicken": 6.0,
 }
 """Defaults of that pattern: the matchers limit the cluster, and one of them carries the low rate."""
 

@@ -36,7 +36,7 @@ def tenfold(seconds: float, peak: float) -> Points:
 
 def fourfold(seconds: float, peak: float) -> Points:
     """A quarter of the peak, a steady rise to the peak, the peak, a quick fall, and a quarter of it again."""
-    course = ((0, 0.25), (0.05, 0.25), (0.4, 1), (0.5, 1), (0.52, 0.25), (1, 0.25))
+    course = ((0, 0.25), (0.04, 0.25), (0.34, 1), (0.43, 1), (0.44, 0.25), (1, 0.25))
     return [(at * seconds, share * peak) for at, share in course]
 
 

@@ -18,6 +18,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from autoscaler.controller import KEPT
+from autoscaler.decider import HORIZON_S
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
 from autoscaler.policy_file import load_policy
@@ -70,7 +71,8 @@ def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
     """Return the policy with its durations divided, so that a day of minutes is to it what a day of hours is.
 
     How often it measures and evaluates is divided as well, but not below LEAST_INTERVAL_S. Not the times that a
-    schedule's crons name: those are of the wall clock.
+    schedule's crons name: those are of the wall clock. A forecast's automatic horizon becomes the one that it starts
+    with, divided likewise.
     """
     if times == 1:
         return policy
@@ -86,6 +88,8 @@ def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
         }
 
     document = quick(msgspec.to_builtins(policy))
+    horizon = policy.forecast.horizon
+    document["forecast"]["horizon"] = (HORIZON_S if horizon == "auto" else horizon) / times
     metrics = max(LEAST_INTERVAL_S, document["metrics_interval_s"])
     document["metrics_interval_s"] = metrics
     for key in ("evaluate_interval_s", "look_back_period_s"):

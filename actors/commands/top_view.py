@@ -196,7 +196,7 @@ def _rows(view: TopView) -> list[list[_Row]]:
 def _whole(rows: list[_Row], shown: int) -> _Row:
     """Return the row of a layer: the busiest slice's time, and sums that count nothing twice."""
     first = rows[0]
-    measures = {}
+    measures: Document = {}
     for name in {name for row in rows for name in row.of}:
         values = [value for value in (row.of.get(name) for row in rows) if value is not None]
         if not values:

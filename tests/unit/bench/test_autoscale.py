@@ -47,7 +47,7 @@ def test_a_day_goes_from_night_to_peak_tenfold() -> None:
 
 def test_fourfold_rises_and_falls_in_bursts() -> None:
     due = autoscale_pattern.due_times(autoscale_pattern.fourfold(100, 400))
-    assert np.histogram(due, [0, 1, 45, 46, 99, 100])[0].tolist()[::2] == pytest.approx([100, 400, 100], abs=1)
+    assert np.histogram(due, [0, 1, 38, 39, 99, 100])[0].tolist()[::2] == pytest.approx([100, 400, 100], abs=1)
     bursts = autoscale_pattern.in_bursts(due, 20)
     assert len(np.unique(bursts)) <= 5000
     assert ((bursts - due >= -1e-9) & (bursts - due <= 0.02 + 1e-9)).all()
@@ -100,6 +100,7 @@ def test_every_policy_can_be_quickened(name: str, times: float) -> None:
     assert other is not None
     assert other.downscale_delay_s == pytest.approx(one.downscale_delay_s / times)
     assert other.max_replicas == one.max_replicas
+    assert after.forecast.horizon == ("auto" if times == 1 else 30 / times)
     assert after.evaluate_interval_s >= after.metrics_interval_s >= 0.25
 
 
