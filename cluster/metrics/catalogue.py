@@ -199,7 +199,7 @@ PUBLICATIONS = (
     _counter(
         "publications_searched",
         MATCHER,
-        "Publications that a matcher has searched its subscriptions for; each goes to every matcher.",
+        "Publications that a matcher has searched for; each goes to one copy of every partition.",
         "publications",
     ),
     _counter(
