@@ -48,7 +48,7 @@ def publisher_not_kept_to_a_copy(replace: Replace) -> None:
     replace(AccessPoint, "_is_only_access_point", lambda self: True)
 
 
-@mutant("the exit point releases the answers of the copies as they arrive", seeds=10, scenario="still+copies")
+@mutant("the exit point releases the answers of the copies as they arrive", seeds=40, scenario="still+copies")
 def copies_overtake(replace: Replace) -> None:
     def advance(self: ExitPoint, key: tuple[int, int]) -> None:
         stream = self._streams[key]

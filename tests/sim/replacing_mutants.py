@@ -39,7 +39,7 @@ def acknowledged_before_replaced(replace: Replace) -> None:
 
 @mutant(
     "what a connection point hands over is taken without asking whether it was replaced",
-    seeds=15,
+    seeds=40,
     scenario="keys_moves",
 )
 def taken_without_asking(replace: Replace) -> None:

@@ -20,7 +20,7 @@ def valid_not_written(replace: Replace) -> None:
     replace(ValidPublications, "_save", lambda *_: None)
 
 
-@mutant("what is valid is written, and not taken up", seeds=20, scenario="valid_crash")
+@mutant("what is valid is written, and not taken up", seeds=40, scenario="valid_crash")
 def valid_not_restored(replace: Replace) -> None:
     original = ValidPublications.restore
 
@@ -41,7 +41,7 @@ def acknowledged_before_saved(replace: Replace) -> None:
     replace(Validity, "settle", settle)
 
 
-@mutant("a withdrawal leaves what is on disk", seeds=20, scenario="valid_crash")
+@mutant("a withdrawal leaves what is on disk", seeds=40, scenario="valid_crash")
 def withdrawn_stays_on_disk(replace: Replace) -> None:
     replace(ValidPublications, "_unsave", lambda *_: None)
 
