@@ -12,7 +12,7 @@ from cluster.errors import SessionError
 from cluster.wire.codec import decode
 from cluster.wire.content import CONTENT, Content, has_content, take_content
 from cluster.wire.frames import Facts
-from cluster.wire.results import PER_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
+from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
 _encode = msgspec.msgpack.Encoder().encode
@@ -58,9 +58,8 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
             decoded = decode(_attributes, self._payload)
             if CONTENT in decoded:
                 self._content = take_content(decoded)
-            if SCOPE_ATTRIBUTE in decoded:
-                decoded.pop(PER_ATTRIBUTE, None)
-                self._facts = self._facts or take_facts(self._run[0], self.sequence, decoded)
+            if SCOPE_ATTRIBUTE in decoded and self._facts is None:
+                self._facts = take_facts(self._run[0], self.sequence, decoded)
             self._decoded = decoded
         return decoded
 

@@ -26,7 +26,7 @@ from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
-from cluster.wire.results import PER_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
 
 RECEIVE_WINDOW = 1000
 """Notifications that may wait here for the client."""
@@ -184,11 +184,9 @@ def _shared_facts(frame: Notify | NotifyValid, place: int, run: int, attributes:
 
 def _attributes_of(publication: bytes) -> dict[str, Any]:
     try:
-        attributes = decode(_attributes, publication)
+        return decode(_attributes, publication)
     except CodecError:
         return {}
-    attributes.pop(PER_ATTRIBUTE, None)
-    return attributes
 
 
 def _message(attributes: dict[str, Any], publisher: str) -> tuple[str, Content]:

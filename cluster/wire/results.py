@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from cluster.wire.content import CONTENT
 from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
@@ -19,10 +20,12 @@ NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
 """Says under which permission the condition has received its readings."""
-PER_ATTRIBUTE: Final = HIDDEN + "per"
+PER_ATTRIBUTE: Final = CONTENT
 """Lists the attributes whose value in the result is that of every reading behind it, as `per_text` writes them.
 
-It is for permissions (`users/result_grants.py`), and is removed before a subscriber sees the result.
+It is for permissions (`users/result_grants.py`), and no subscriber is to see it. So it has the name of the content,
+which only the results of shared rules have: every reader removes that with `take_content`, released SDKs included, and
+finds no content in a text that begins with PER_SEPARATOR.
 """
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
@@ -33,8 +36,8 @@ KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)
 _RESERVED = {
-    prefix: frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, *(prefix + one for one in _FACT_NAMES)))
-    for prefix in ("", HIDDEN)
+    "": frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, *_FACT_NAMES)),
+    HIDDEN: frozenset((SCOPE_ATTRIBUTE, *(HIDDEN + one for one in _FACT_NAMES))),
 }
 
 
