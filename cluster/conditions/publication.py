@@ -18,10 +18,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from cluster.conditions.definition import digest, per_attributes, scope_of
+from cluster.conditions.definition import UNRESTRICTED, digest, per_attributes, scope_of
 from cluster.folding.keys import AttributeKey, GridCell, key_of_values
 from cluster.folding.query_parser import parse_query
 from cluster.language import FilterLimits
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.text import tree_of_text
+from cluster.language.tree import attributes_of
 from cluster.messages import Definition
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
@@ -62,6 +65,9 @@ class ResultWriter:
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))
+        # A notice has no key, so it goes to the users of all keys. If the definer may see only some values of an
+        # attribute, that would disclose one customer's condition to the others.
+        self._notice_per = [name for name in self._per if name not in _restricted_attributes(definition.receives)]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
         """Return a result as a publication. payload, accepted_us: of the reading or report that the rule tells."""
@@ -81,7 +87,8 @@ class ResultWriter:
         if self._per:
             # The limits of a publication may have cut an attribute of the key short, or left it out.
             intact = (name for name in self._per if name in sound and sound[name] == keyed.get(name))
-            sound[PER_ATTRIBUTE] = self._publishable(per_text(*(self._per if facts.what in STATE_NOTICES else intact)))
+            proven = self._notice_per if facts.what in STATE_NOTICES else intact
+            sound[PER_ATTRIBUTE] = self._publishable(per_text(*proven))
         return ResultPublication(_encode(sound), key, valid_for_ms)
 
     def _publishable(self, value: Any) -> Any:
@@ -127,3 +134,8 @@ class ResultWriter:
         if apart is not None and own.get(apart) is not None:
             values.append(own[apart])
         return f"{KEY_PREFIX}{self._definition.generation}/{digest(key_of_values(tuple(values)))}"
+
+
+def _restricted_attributes(receives: str) -> frozenset[str]:
+    """Return the attributes that a permission tests. receives: `all`, `none` or a filter."""
+    return frozenset() if receives in (UNRESTRICTED, "none") else attributes_of(tree_of_text(receives, WIDEST_LIMITS))

@@ -10,7 +10,8 @@ district of its last reading. An alternative (a conjunction) of the filter grant
 
 The proof for the second case travels in the result (`PER_ATTRIBUTE`) instead of being looked up in the definition,
 which may have been replaced while the result was queued. Whoever may get a condition's results also gets its
-`restarted` and `ended`, or it would go on trusting an alarm that the cluster has discarded.
+`restarted` and `ended`, or it would go on trusting an alarm that the cluster has discarded; `ResultWriter` makes an
+exception for the conditions of users who are restricted by the same attribute.
 """
 
 from __future__ import annotations

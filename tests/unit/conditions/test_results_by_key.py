@@ -19,6 +19,7 @@ from cluster.testing import LocalCluster
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import Permission, role_warnings
 from cluster.users.secrets import stored_secret
+from cluster.wire.content import take_content
 from cluster.wire.frames import Facts
 from cluster.wire.results import PER_ATTRIBUTE, per_text
 from tests.properties.mqtt_world import MqttWorld
@@ -125,6 +126,37 @@ async def test_a_subscriber_learns_that_its_alarms_were_discarded(receive):
             await boss.define("warm", WARM.replace("8", str(limit)), replace=True)
             await boss.publish_many(READINGS)
         assert temperatures(await rest(stream)) == [10, "restarted", 10]
+
+
+@conversation
+async def test_a_customer_gets_no_notices_of_the_conditions_of_another():
+    roles = {
+        "customer": {"receive": "customer == '{user}'", "define": "own"},
+        "region": {"receive": "region == 1", "define": "own"},
+    }
+    entries = {"acme": {"role": "customer"}, "rival": {"role": "customer"}, "manager": {"role": "region"}}
+    async with (
+        LocalCluster(users={"roles": roles, "users": entries}) as cluster,
+        cluster.connect("acme", user="acme") as acme,
+        cluster.connect("rival", user="rival") as rival,
+        cluster.connect("manager", user="manager") as manager,
+    ):
+        own, other = [await client.subscribe("exists condition") for client in (acme, rival)]
+        for client, name in ((acme, "acme/plan"), (manager, "manager/warm")):
+            for limit in (8, 9):
+                await client.define(name, f"t is number then when t > {limit} per customer", replace=True)
+        assert [one.attributes["condition"] for one in await rest(own)] == ["acme/plan", "manager/warm"]
+        assert [one.attributes["condition"] for one in await rest(other)] == ["manager/warm"]
+
+
+def test_readers_that_do_not_know_the_proof_remove_it():
+    """Released SDKs and the matched output remove a publication's content, and no other attribute."""
+    writer = ResultWriter(Definition("c", "true", "when t > 8 per farm"), ResultLimits(FilterLimits(), 99, 99, 1, 1))
+    result = writer.write(Facts(1, "entered", ["north"], 0), msgspec.msgpack.encode(READINGS[1]), 0, 0).payload
+    assert Permission("u", "r", Role(receive=NORTH)).admits(result)
+    attributes = msgspec.msgpack.decode(result)
+    assert take_content(attributes) is None
+    assert attributes.keys() == {*READINGS[1], "condition", "condition_scope", "what", "at", "key"}
 
 
 @conversation
