@@ -487,7 +487,8 @@ class World:
             gauges = self.assembly.roles[peer].machine.gauges()
             names = ("durable_queued", "durable_bytes", "held_runs", "durable_arriving")
             owed += [f"{peer} {name}" for name in names if gauges[name]]
-            if machine_of(self, peer).parts.client_departure.moving is not None:
+            parts = machine_of(self, peer).parts
+            if parts.client_departure.moving is not None or parts.session_sender.underway:
                 owed.append(f"{peer} is leaving")
         return owed
 
@@ -506,7 +507,7 @@ class World:
             for session in machine_of(self, peer).parts.resident_sessions._sessions.values():
                 session.check()
                 homes.append(session.client_id)
-        assert sorted(homes) == sorted(one.name for one in self.subscribers)
+        assert sorted(homes) == sorted(one.name for one in self.subscribers), f"the homes have {homes}"
         stored = {
             peer: [one.session for one in disk.read().sessions] for peer, disk in self.assembly.session_disks.items()
         }
