@@ -246,8 +246,9 @@ class Subscriber(MqttClient):
             connection.send(packets.PubackPacket(packet.packet_id))
 
     def missing(self):
-        return (
-            self.run.ledger.missing(self.name, self.login, self.run.owed_since(self.login))
-            if self.is_persistent
-            else []
-        )
+        if not self.is_persistent:
+            return []
+        ledger = self.run.ledger
+        numbers = ledger.missing(self.name, self.login, self.run.owed_since(self.login))
+        # With QoS 0, what is written to a connection as it ends is not sent again.
+        return [number for number in numbers if ledger.messages[number].qos or len(self.connections) == 1]
