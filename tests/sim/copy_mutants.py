@@ -31,7 +31,7 @@ def change_to_one_copy(replace: Replace) -> None:
     replace(AccessPoint, "_route", route)
 
 
-@mutant("a change is confirmed when one copy has it", seeds=40, scenario="still+copies")
+@mutant("a change is confirmed when one copy has it", seeds=100, scenario="still+copies")
 def confirmed_by_one_copy(replace: Replace) -> None:
     original = AccessPoint._applied
 

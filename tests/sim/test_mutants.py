@@ -31,6 +31,7 @@ KNOWN = {
     "closed-comes-again": 33,
     "condition-changes-instance": 1,
     "condition-lost-too-soon": 2,
+    "confirmed-by-one-copy": 20,
     "context-left-at-the-former-home": 15,
     "context-not-restored": 5,
     "context-switched-at-the-matchers": 11,
