@@ -16,6 +16,7 @@ from autoscaler.controller import Controller, Memory
 from autoscaler.decider import Decider
 from autoscaler.fitted import FittedCapacity
 from autoscaler.forecast import PolicyForecast
+from autoscaler.grid import PARTITIONS, Grid
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
 from autoscaler.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
@@ -89,7 +90,7 @@ def a_policy(random: Random) -> ScalingPolicy:
     return policy
 
 
-def a_slice(random: Random, layer: str, slot: int, load: float, lost: float) -> SliceSignals:
+def a_slice(random: Random, layer: str, slot: int, load: float, lost: float, partitions: int) -> SliceSignals:
     def maybe(value: Any) -> Any:
         return None if random.random() < lost else value
 
@@ -97,6 +98,7 @@ def a_slice(random: Random, layer: str, slot: int, load: float, lost: float) -> 
     return SliceSignals(
         layer=layer,
         slot=slot,
+        partition=slot % partitions if layer == "matcher" else None,
         useful_share=maybe(min(1.0, load * random.uniform(0.8, 1.2))),
         backlog_messages=maybe(random.choice([0, 10, 100_000])),
         match_ms=maybe(Spread(random.choice([0, 1000]), least, least * 2, least * 1.5)),
@@ -116,6 +118,7 @@ class World:
         for layer in LAYERS:
             if (one := policy.layers.of(layer)) is not None:
                 self.sizes[layer] = random.randint(one.min_replicas, one.max_replicas)
+        self.partitions = self.sizes["matcher"]
         self.pending: dict[str, int] = {}
         self.left = 0
         self.load = 0.6
@@ -123,6 +126,11 @@ class World:
         """Nothing is lost and nothing late."""
         self.lost = random.choice([0.0, 0.0, 0.1, 1.0])
         self.cores = random.choice([None, None, 4.0, 64.0])
+
+    def resize(self, shape: dict[str, int]) -> None:
+        """Take these sizes; without a number of partitions, each matcher is one."""
+        self.sizes.update({layer: size for layer, size in shape.items() if layer in LAYERS})
+        self.partitions = shape.get(PARTITIONS, shape.get("matcher", self.partitions))
 
     def nodes(self) -> tuple[NodeSignals, ...]:
         """Some or none, full or not, and those of which nothing is known."""
@@ -160,7 +168,9 @@ class World:
             notifications_per_s=None if random.random() < self.lost else 100.0,
             delay=None if random.random() < self.lost else tuple(counts),
             slices=tuple(
-                a_slice(random, layer, slot, load, self.lost) for layer in LAYERS for slot in range(self.sizes[layer])
+                a_slice(random, layer, slot, load, self.lost, self.partitions)
+                for layer in LAYERS
+                for slot in range(self.sizes[layer])
             ),
         )
 
@@ -204,7 +214,8 @@ def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
             for layer, target in request.sizes.items():
                 one, size = policy.layers.of(layer), signals.sizes[layer]
                 assert one is not None, f"{layer} is not the policy's"
-                assert target != size, "a request for what is there"
+                is_reshaped = layer == "matcher" and request.shape[PARTITIONS] != world.partitions
+                assert target != size or is_reshaped, "a request for what is there"
                 low, high = min(one.min_replicas, size), max(one.max_replicas, size)
                 assert low <= target <= high, f"{layer} {size} -> {target}, {one.min_replicas} to {one.max_replicas}"
                 if target < size:
@@ -213,25 +224,29 @@ def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
                 if target > size:
                     grows_as_it_may(controller, policy, layer, target)
                 moved += abs(target - size)
-            assert moved <= policy.guards.disruption_budget.max_replicas_moving
+            if moved > policy.guards.disruption_budget.max_replicas_moving:
+                # One step of the grid cannot be divided, and is allowed as the only change.
+                present, after = Grid(world.partitions, signals.sizes["matcher"] // world.partitions), request.grid
+                assert list(request.sizes) == ["matcher"]
+                assert moved <= max(*msgspec.structs.astuple(present), *msgspec.structs.astuple(after))
             outcome = random.random()
             if outcome < 0.2:
                 controller.refused("not now")
             else:
                 controller.accepted(requests)
-                world.pending, world.left = dict(request.sizes), random.randint(1, 10)
+                world.pending, world.left = request.shape, random.randint(1, 10)
         if world.pending:
             world.left -= 1
             if world.left <= 0:
                 if random.random() < 0.8:
-                    world.sizes.update(world.pending)
+                    world.resize(world.pending)
                     controller.ended("done")
                 else:
                     controller.ended("aborted", "a process did not start")
                 world.pending = {}
         elif random.random() < 0.01:  # an operator
             layer = random.choice(LAYERS)
-            world.sizes[layer] = random.randint(1, 9)
+            world.resize({layer: random.randint(1, 9)})
         elif random.random() < 0.005:  # the coordinator's process starts anew
             controller = made(msgspec.json.decode(msgspec.json.encode(controller.memory()), type=Memory))
 
@@ -250,7 +265,7 @@ def test_the_runs_above_do_scale_both_ways() -> None:
             for request in controller.tick(float(at), world.signals()):
                 grown += sum(target > world.sizes[layer] for layer, target in request.sizes.items())
                 shrunk += sum(target < world.sizes[layer] for layer, target in request.sizes.items())
-                world.sizes.update(request.sizes)
+                world.resize(request.shape)
                 controller.accepted(at)
                 controller.ended("done")
     assert grown > 10, (grown, shrunk)
@@ -282,7 +297,7 @@ def test_noise_about_a_steady_load_changes_nothing() -> None:
         for step in range(2880):
             busy = min(1.0, work / sizes["matcher"] * random.uniform(0.8, 1.2))
             slices = tuple(
-                SliceSignals(layer=layer, slot=slot, useful_share=busy)
+                SliceSignals(layer=layer, slot=slot, useful_share=busy, partition=0 if layer == "matcher" else None)
                 for layer in LAYERS
                 for slot in range(sizes[layer])
             )
