@@ -254,6 +254,8 @@ class World:
         """Connect every client and let it report what it has consumed; tell whether all are idle."""
         content = self.programs.settle() and self.scaling.at_rest and (self.permits is None or self.permits.at_rest)
         content = self.listeners.settle() and content
+        # A change of context asks for valid publications, and asks again a second later if a recovery lost the request.
+        content = content and not (self.plan.walking and self._gauge("connection_point", "valid_questions"))
         for client in self.clients:
             if client.state == "ended":
                 continue
