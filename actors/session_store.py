@@ -316,7 +316,8 @@ class Writer:
 
     opens:  makes the store when the first portion comes, if `store` is None; so there is no file before it is needed.
     failed: called there, once, with what opening or writing has raised; nothing is written after that.
-    waits:  hears of a full disk, which is no failure. directory: of the file, to tell a full disk from other errors.
+    waits:  is notified of a full disk, which is no failure.
+    directory: of the file, to distinguish a full disk from other errors.
     """
 
     def __init__(

@@ -137,7 +137,7 @@ class Shell:
         self.output: OutputSink | None = None
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
-        """Where the coordinator's memory is stored, to tell a full disk from other errors."""
+        """Where the coordinator's memory is stored, to distinguish a full disk from other errors."""
         self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.tell(DiskFull(is_full)))
         self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.tell)

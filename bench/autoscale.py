@@ -11,8 +11,8 @@ day:   a day in `--seconds`, night to peak tenfold (`--peak`), under the four po
        each with a cluster of its own that starts with one slice a layer; their durations are divided by `--quicken`.
 tenfold: a tenth of `--peak`, all of it, and a tenth again, each for a third of the time.
 fourfold: a quarter of `--peak`, rising to all of it and falling again, on slices that have a slow core each (`--share`,
-       see `slow_core.py`), so that growth adds capacity even on a small machine. It has defaults of its own, for a
-       Xeon of 2.0 GHz: on another processor, set `--peak` to twice what one slow matcher carries.
+       see `slow_core.py`), so that growth adds capacity even on a small machine. It has defaults of its own; on
+       another processor, set `--peak` to more than one slow matcher carries.
 
 `--config` takes a cluster's configuration, with its sizes to start with and, if no `--policy` is given, the policy that
 it names; ports and data directory are the benchmark's. It runs on a Ray of its own, with `--on-ray` on that of the
