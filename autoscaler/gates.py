@@ -50,7 +50,7 @@ def _waste(cost: Cost, layer: str, size: int, step: int, scene: Scene) -> tuple[
         return None
     efficiency = after.efficiency
     if grids := scene.ladder(layer).grids:
-        # Partitions that memory needs are no waste, so the smallest allowed grid is the yardstick.
+        # Compare with the smallest allowed grid, so that partitions needed for memory do not count as waste.
         smallest = scene.predict(layer, grids[0].size) if grids[0].partitions > 1 else None
         efficiency /= 1.0 if smallest is None else smallest.efficiency
     if efficiency < cost.min_efficiency:

@@ -42,6 +42,6 @@ class Repairs:
         elif shared.now_ms >= self._next_try_ms:
             self._next_try_ms = shared.now_ms + self._pause_ms
             self._pause_ms = min(2 * self._pause_ms, RETRY_MS_MOST)
-            # A refusal means that a slice is out of reach, which the status shows. The next try follows.
+            # `scale` refuses while a slice is unreachable. The status shows that, and the repair is retried.
             with contextlib.suppress(TargetError):
                 self._scaling.scale({"matchers": partitions, COPIES: copies})

@@ -97,7 +97,7 @@ class ScaleRequests:
         }
 
     def abort(self) -> dict[str, Any]:
-        """Give up the operation that is under way, or the repair that waits for its next try."""
+        """Abort the running operation, or the repair that waits for its next try."""
         memory = self._shared.memory
         if memory.repair is not None and not self._operations.running:
             self._operations.begin(memory.target, memory.strategy, 0)  # so that the history shows the end of the repair

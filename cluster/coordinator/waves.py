@@ -43,7 +43,7 @@ class Waves:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
     def groups(self, strategy: str, owners: bytes) -> int:
-        """Return how many key groups the next view change may move on the way to these owners."""
+        """Return how many key groups the next view change may move. owners: the operation's final tables."""
         if strategy != "waves":
             return KEY_GROUPS
         view = self._shared.in_force

@@ -21,7 +21,7 @@ class CityClock:
 
     def __init__(self, series: Mapping[str, StationSeries]) -> None:
         self.time_s: float | None = None
-        """None before the first reading."""
+        """The time that the map shows, in seconds; None before the first reading."""
         self._series = series
         self._dissenters: set[str] = set()
 

@@ -117,7 +117,7 @@ class Settlement:
         self.unacknowledged(progress.detach())
 
     def unacknowledged(self, positions: Iterable[int]) -> None:
-        """End a delivery of each of these without an acknowledgement; remove those seen `max_deliver` times."""
+        """End unacknowledged deliveries; remove the notifications that the program has seen `max_deliver` times."""
         progress = self._delivery_progress
         for position in positions:
             progress.flag(position)
