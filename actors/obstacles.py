@@ -92,7 +92,7 @@ def _check_certificate(config: Config) -> None:
 def _check_payloads(config: Config) -> None:
     """Raise ConfigError if a rule about payloads of MQTT means nothing."""
     if config.mqtt.payloads:
-        from cluster.connection_point.mqtt_clients import payload_reader  # takes longer to load than all else here
+        from cluster.connection_point.mqtt.mqtt_clients import payload_reader  # takes longer to load than all else here
 
         try:
             payload_reader(config)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import TURN_US, Connection, Refusal
-from cluster.connection_point.subscription_intake import CHANGE_US
+from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
 from cluster.messages import CloseClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames

@@ -19,14 +19,14 @@ from __future__ import annotations
 
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.conditions.running import RunningConditions
+from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
-from cluster.connection_point.mqtt_clients import MqttClients
+from cluster.connection_point.inspection.session_totals import SessionTotals
+from cluster.connection_point.mqtt.mqtt_clients import MqttClients
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection
-from cluster.connection_point.session_totals import SessionTotals
-from cluster.connection_point.turns import Turns
+from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     COORDINATOR_PEER,

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.connection_point.client_list import clients_listed
-from cluster.connection_point.conditions.running import RunningConditions
+from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.inspection.client_list import clients_listed
+from cluster.connection_point.inspection.user_usage import usage_listed
+from cluster.connection_point.inspection.why import explained
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection
-from cluster.connection_point.turns import Turns
-from cluster.connection_point.user_usage import usage_listed
+from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
-from cluster.connection_point.why import explained
 from cluster.messages import (
     CONNECTION_POINT,
     Abort,

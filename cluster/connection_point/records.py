@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from cluster.connection_point.context.filters import ContextFilter, ContextFilters
+from cluster.connection_point.delivery.guard import Guard
+from cluster.connection_point.delivery.queue.outbox import Outbox, Position
 from cluster.connection_point.durable import DurableSession
-from cluster.connection_point.filter_quota import HeldFilters
-from cluster.connection_point.guard import Guard
-from cluster.connection_point.publish_permissions import RefusedPublications
-from cluster.connection_point.queue.outbox import Outbox, Position
-from cluster.connection_point.session_rules import SessionRules
+from cluster.connection_point.publishing.publish_permissions import RefusedPublications
+from cluster.connection_point.rules.session_rules import SessionRules
+from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
+from cluster.connection_point.subscribing.filter_quota import HeldFilters
 from cluster.connection_point.valid.initial import Initial
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
@@ -27,7 +27,7 @@ from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
-    from cluster.connection_point.folded_subscription import FoldedSubscription
+    from cluster.connection_point.rules.folded_subscription import FoldedSubscription
 
 TURN_US = 1000
 """What one client may cost in a round at most, in about microseconds of one core; see turns.py."""

@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Mapping
 
 from cluster.config import Config
-from cluster.connection_point.client_names import ClientNames
-from cluster.connection_point.filter_quota import FilterQuotas
-from cluster.connection_point.queue.outbox import REASONS
-from cluster.connection_point.queue.recent import Recent
+from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.queue.outbox import REASONS
+from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.messages import ACCESS_POINT, Definition, Instruction, Message, Peer, Send, SendClient
 from cluster.users.gate import Gate
 from cluster.view import View

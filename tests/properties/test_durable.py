@@ -17,9 +17,9 @@ import numpy as np
 import pytest
 
 from cluster.config import Durable, Flow
+from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable import DurableSession, HeldSubscription, SharedRoom
 from cluster.connection_point.journal import EndSession, Journal
-from cluster.connection_point.queue.outbox import Chunk
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import columns
 from cluster.wire.frames import Dropped

@@ -37,16 +37,15 @@ from cluster.client.outcomes import Ended, Moving
 from cluster.client.protocol import ClientProtocol, Durable
 from cluster.client.publishing import Offer
 from cluster.config import Config, Layers, Timing, Transitions
-from cluster.connection_point import initial_delivery
 from cluster.connection_point import machine as connection_point
+from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.durable import DurableSession, FramePortion
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
+from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.marks import SessionMarks
-from cluster.connection_point.durable_sessions import DurableSessions
 from cluster.connection_point.journal import Took
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.notification_intake import NotificationIntake
-from cluster.connection_point.valid import validity
+from cluster.connection_point.valid import initial_delivery, validity
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,

@@ -10,7 +10,7 @@ import os
 import numpy as np
 import pytest
 
-from cluster.connection_point.shared_groups import GroupDeliveries
+from cluster.connection_point.delivery.shared_groups import GroupDeliveries
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.receipts import Receipts
 from tests.properties.mqtt_world import KeptClient, MqttWorld

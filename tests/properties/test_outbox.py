@@ -12,8 +12,8 @@ import msgpack
 import numpy as np
 import pytest
 
-from cluster.connection_point.queue.drops import Drops
-from cluster.connection_point.queue.outbox import REASONS, Chunk, Outbox, Position
+from cluster.connection_point.delivery.queue.drops import Drops
+from cluster.connection_point.delivery.queue.outbox import REASONS, Chunk, Outbox, Position
 from cluster.language.queue_policy import Policy
 from cluster.wire.columns import MASK_PAGE, UINT32, UINT64, pack
 

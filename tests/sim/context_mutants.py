@@ -6,11 +6,11 @@ from collections import deque
 
 from cluster.client.requests import Requests
 from cluster.client.served import ServedInContext
-from cluster.connection_point.context import filters, switching
-from cluster.connection_point.context.barrier import MatcherBarrier
-from cluster.connection_point.context.filters import ContextFilter, ContextFilters
-from cluster.connection_point.context.switching import ContextSwitching
-from cluster.connection_point.session_receiver import SessionReceiver
+from cluster.connection_point.migration.session_receiver import SessionReceiver
+from cluster.connection_point.subscribing.context import filters, switching
+from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
+from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
+from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from tests.sim.mutants import Replace, mutant
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import cluster.coordinator.recoveries as recoveries
 from cluster.access_point import AccessPoint
-from cluster.connection_point.changes import Changes
+from cluster.connection_point.subscribing.changes import Changes
 from cluster.coordinator.repairs import Repairs
 from cluster.exit_point.machine import ExitPoint
 from cluster.matcher.machine import Matcher

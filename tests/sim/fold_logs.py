@@ -16,8 +16,8 @@ from itertools import accumulate, groupby, islice
 from typing import Any
 from unittest.mock import patch
 
-from cluster.connection_point.fold_resumption import FoldResumption
-from cluster.connection_point.folds import Folds
+from cluster.connection_point.rules.fold_resumption import FoldResumption
+from cluster.connection_point.rules.folds import Folds
 from cluster.folding import records
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_of_values

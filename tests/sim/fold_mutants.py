@@ -10,11 +10,11 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.client.delivery import Delivery
-from cluster.connection_point.fold_resumption import FoldResumption
-from cluster.connection_point.folded_subscription import Backlog
-from cluster.connection_point.folds import Folds
-from cluster.connection_point.notification_intake import NotificationIntake
-from cluster.connection_point.session_rules import SessionRules
+from cluster.connection_point.delivery.notification_intake import NotificationIntake
+from cluster.connection_point.rules.fold_resumption import FoldResumption
+from cluster.connection_point.rules.folded_subscription import Backlog
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.folding.condition import ConditionRule
 from cluster.folding.fold import Fold
 from cluster.folding.periods import PeriodRule

@@ -16,13 +16,13 @@ from unittest.mock import patch
 import numpy as np
 
 from cluster.access_point import AccessPoint
+from cluster.connection_point.delivery.notification_intake import NotificationIntake
+from cluster.connection_point.delivery.queue.conflation import Claims, KeyAttributes
+from cluster.connection_point.delivery.queue.drops import DropLog
+from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.notification_intake import NotificationIntake
-from cluster.connection_point.publication_intake import PublicationIntake
-from cluster.connection_point.queue.conflation import Claims, KeyAttributes
-from cluster.connection_point.queue.drops import DropLog
-from cluster.connection_point.queue.outbox import Chunk, Outbox
-from cluster.connection_point.subscription_intake import SubscriptionIntake
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.coordinator.machine import Coordinator
 from cluster.exit_point.machine import ExitPoint
 from cluster.exit_point.settlement import Settlement

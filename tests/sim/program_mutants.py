@@ -8,20 +8,20 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from cluster.connection_point.changes import Changes
-from cluster.connection_point.client_departure import ClientDeparture
-from cluster.connection_point.client_names import ClientNames
+from cluster.connection_point.clients.login import Login
+from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.durable import DurableSession, FramePortion
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState
-from cluster.connection_point.initial_delivery import InitialDelivery
-from cluster.connection_point.login import Login
-from cluster.connection_point.notification_intake import NotificationIntake
-from cluster.connection_point.publication_intake import PublicationIntake
+from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.session_receiver import SessionReceiver
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import PendingChange, Session
-from cluster.connection_point.session_receiver import SessionReceiver
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.messages import BringSession, DurableHomes, Send
 from tests.sim.mutants import Replace, mutant
 

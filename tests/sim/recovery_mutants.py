@@ -13,12 +13,12 @@ from typing import Any
 import msgspec
 
 from cluster.access_point import AccessPoint
-from cluster.connection_point.changes import Changes
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.connections import Connection
+from cluster.connection_point.clients.connections import Connection
+from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.notification_intake import NotificationIntake
-from cluster.connection_point.subscription_intake import SubscriptionIntake
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.recovery import Recovery

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cluster.access_point import AccessPoint
-from cluster.connection_point.books import OUTCOMES
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.connection_point.publishing.books import OUTCOMES
 from cluster.connection_point.shared import DROPPED_FOR
 from cluster.coordinator.records import State
 from cluster.coordinator.target import PLURALS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.connection_point import notification_intake, notification_shares
+from cluster.connection_point.delivery import notification_intake, notification_shares
 from cluster.exit_point import join, small_join
 from tests.sim.run import play
 

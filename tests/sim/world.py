@@ -25,10 +25,10 @@ import msgpack
 import msgspec
 
 from cluster.config import FoldingSettings, OutputSettings
-from cluster.connection_point import receive_permissions
+from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.queue.outbox import REASONS
 from cluster.connection_point.shared import DROPPED_FOR
+from cluster.connection_point.subscribing import receive_permissions
 from cluster.connection_point.valid import validity
 from cluster.matcher import machine as matcher
 from cluster.matcher import transfer

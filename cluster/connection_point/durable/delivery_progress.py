@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from cluster.config import Durable, Flow
+from cluster.connection_point.delivery.guard import Guard, fingerprint
 from cluster.connection_point.durable.entries import FramePortion, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
-from cluster.connection_point.guard import Guard, fingerprint
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000
 """The delay after the second refusal of a notification, and the longest one. 20 deliveries then take 10 minutes."""

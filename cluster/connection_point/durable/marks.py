@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterable
 
 import numpy as np
 
-from cluster.connection_point.queue.outbox import Chunk
+from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 

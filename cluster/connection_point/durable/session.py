@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.config import Durable, Flow
+from cluster.connection_point.delivery.guard import Guard, fingerprint
+from cluster.connection_point.delivery.queue.outbox import Chunk, Position
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
 from cluster.connection_point.durable.entries import (
     FramePortion,
@@ -32,7 +34,6 @@ from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.shelf import Shelf
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.unread import UnreadSubscriptions
-from cluster.connection_point.guard import Guard, fingerprint
 from cluster.connection_point.journal import (
     ASIDE,
     ForgetMarks,
@@ -45,7 +46,6 @@ from cluster.connection_point.journal import (
     SaveSubscription,
     Write,
 )
-from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.connection_point.valid.initial import Initial
 from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication

@@ -32,7 +32,7 @@ from typing import Any
 
 import numpy as np
 
-from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.valid.valid import Key
 from cluster.messages import ValidPublication
 from cluster.wire import columns

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from unittest.mock import patch
 
 from cluster.client.positions import Positions
-from cluster.connection_point.publication_intake import PublicationIntake
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.mqtt.connection import MqttConnection
 from cluster.mqtt.publishing import Publishing
 from cluster.users.gate import Gate

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.connection_point import changes as subscription_changes
+from cluster.connection_point.subscribing import changes as subscription_changes
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -41,7 +41,7 @@ from cluster.messages import (
 from cluster.view import View
 from cluster.view.routing import access_point_of
 from cluster.wire import frames
-from tests.unit.connection_point.test_notify import listening, sequences_of, tokens_of
+from tests.unit.connection_point.delivery.test_notify import listening, sequences_of, tokens_of
 from tests.unit.edge import Edge, deliver, publish, small_config
 from tests.unit.views import grid_view, prepare, view
 

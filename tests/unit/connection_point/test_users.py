@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from cluster.config import Config
-from cluster.connection_point.authentication import CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
-from cluster.connection_point.refusal_log import LINES_PER_S
+from cluster.connection_point.clients.authentication import CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
+from cluster.connection_point.clients.refusal_log import LINES_PER_S
 from cluster.messages import (
     COORDINATOR_PEER,
     Authenticate,

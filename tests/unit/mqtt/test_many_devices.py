@@ -9,8 +9,8 @@ from collections import defaultdict
 import pytest
 
 from cluster.config import ClientLimits, Config, Flow
-from cluster.connection_point.direct_intake import DirectIntake
-from cluster.connection_point.sweep import Sweep
+from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.mqtt.direct_intake import DirectIntake
 from cluster.messages import (
     COORDINATOR_PEER,
     MATCHER,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import Config
-from cluster.connection_point.sweep import REST_MS, Sweep
+from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.messages import ClientFull
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import PublishPacket

@@ -161,7 +161,7 @@ def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch
     async def body(cluster, one, other):
         devices = [await member(one, "m", "$share/g/air/#", username=name, password=b"made") for name in "xz"]
         if session == "stored without a name":
-            monkeypatch.setattr("cluster.connection_point.shared_groups.NAME_LENGTH", 0)
+            monkeypatch.setattr("cluster.connection_point.delivery.shared_groups.NAME_LENGTH", 0)
         kept = Properties() if session == "clean" else HOUR
         devices.append(await member(other, "m", "$share/g/air/#", username="y", password=b"made", properties=kept))
         x, z, y = await shares(one, devices, username="x", password=b"made")

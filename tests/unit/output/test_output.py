@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from fsspec.implementations.memory import MemoryFileSystem
 
 from actors.cli import main
-from cluster.connection_point.client_names import PORTION, ClientNames
+from cluster.connection_point.delivery.client_names import PORTION, ClientNames
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, NameClients, Peer, Send
 from cluster.output.disk import LocalDisk, RemoteDisk, open_disk
 from cluster.output.errors import OutputError

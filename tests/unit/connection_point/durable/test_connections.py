@@ -21,8 +21,8 @@ from cluster.messages import (
     Serve,
 )
 from cluster.wire import frames
-from tests.unit.connection_point.test_durable import greet, live_here
-from tests.unit.connection_point.test_valid_disk import OTHER, Bench
+from tests.unit.connection_point.durable.test_durable import greet, live_here
+from tests.unit.connection_point.valid.test_valid_disk import OTHER, Bench
 from tests.unit.edge import publish
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.client import Client
-from cluster.connection_point import session_sender
+from cluster.connection_point.migration import session_sender
 from cluster.coordinator.sessions import SessionRegistry
 from cluster.messages import (
     CONNECTION_POINT,

@@ -10,7 +10,7 @@ from cluster.connection_point.journal import SaveFold, SaveSession
 from cluster.errors import RefusedError
 from cluster.testing import LocalCluster
 from tests.unit.connection_point.durable.test_cluster import HOME, QUICK, crash, cut, durable, gauge, publish, until
-from tests.unit.connection_point.test_folds import SOON, take, users
+from tests.unit.connection_point.rules.test_folds import SOON, take, users
 from tests.unit.conversation import conversation
 
 SUM = "n > 0 then show sum(n) as total"

@@ -1,8 +1,8 @@
 """Valid publications enter a durable session's queue only as fast as the client consumes them."""
 
 from cluster.config import Config, Durable
-from cluster.connection_point import initial_delivery
 from cluster.connection_point.durable import session
+from cluster.connection_point.valid import initial_delivery
 from cluster.testing import LocalCluster
 from tests.unit.connection_point.durable.test_cluster import durable, gauge
 from tests.unit.conversation import conversation

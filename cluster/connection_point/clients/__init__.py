@@ -1,0 +1,1 @@
+"""Client connections: admission, authentication, login and fair scheduling."""

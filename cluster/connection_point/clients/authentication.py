@@ -1,0 +1,191 @@
+"""Finds out who a client is before it is logged in, and refuses those who may not come in.
+
+    Hello     ->  the gate (`cluster/users/gate.py`) lets the client in, refuses it, or names a check that takes long
+    a check   ->  Authenticate; the client's frames wait until Authenticated has the result
+    refused   ->  the client is told a second after its Hello, with the next Tick
+    renewal   ->  a new token of the same user extends the login; a refused one changes nothing
+
+So it takes the same time to refuse an unknown name as a wrong secret, and whoever guesses has to wait. Refusals are
+told in the order of the Hellos: while passwords are being checked all of them take longer, and not only those of users
+who have a password.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgspec
+
+from cluster.connection_point.clients.connections import TOKEN_FRAME_BYTES, Connections
+from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.shared import LOGINS_FOR, Shared
+from cluster.messages import Authenticate, Authenticated, Users
+from cluster.users.directory import DirectoryAnswer
+from cluster.users.gate import Check, DirectoryCheck, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
+from cluster.wire import frames
+from cluster.wire.frames import Bye
+
+REFUSED_MS = 1000
+"""From Hello to the refusal."""
+CHECKS_MAX = {PasswordCheck: 10, DirectoryCheck: 32}
+"""How many of a kind may be underway. A password takes a third of a second, so a client that came later might wait for
+longer than `login_ms`."""
+DIRECTORY_MS = 2000
+"""How long a directory may take to answer."""
+TOO_MANY = LoginRefused("too_many", "too many logins are being checked", "too many logins are being checked")
+TOO_LONG = LoginRefused("too_large", "the token is too long", "the token is too long")
+
+
+@dataclass(slots=True)
+class Attempt:
+    """A login that is not decided, or that is refused and not told yet.
+
+    began_ms: on the clock of Tick; time_ms: the same moment, milliseconds since 1970.
+    check:    what is being checked, if anything. bye: the refusal; None while the login is not decided.
+    """
+
+    hello: frames.Hello = field(repr=False)
+    began_ms: int
+    time_ms: int
+    check: Check | None = None
+    bye: Bye | None = None
+
+
+class Authentication:
+    """Judges logins.
+
+    _attempts: by connection, in the order of their Hellos. _checking: those whose check is not answered; the client may
+               have left.
+    """
+
+    def __init__(self, shared: Shared, connections: Connections) -> None:
+        self._shared = shared
+        self._connections = connections
+        self._attempts: dict[int, Attempt] = {}
+        self._checking: dict[int, Attempt] = {}
+
+    def judge(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
+        """Return the Hello of a client that may come in, with the client id that counts; None if that is not known yet,
+        or the client is refused."""
+        if self._shared.gate.is_open:
+            return hello
+        request = LoginRequest(
+            hello.user, hello.password, hello.client_id, connection.address, connection.certificate_name
+        )
+        time_ms = connection.now_us // 1000
+        found = self._shared.gate.login(request, time_ms)
+        attempt = Attempt(hello, self._shared.now_ms, time_ms)
+        if isinstance(found, LoggedIn):
+            return self._entered(connection, attempt, found)
+        connection.is_judged = True
+        self._attempts[connection.number] = attempt
+        if self._is_full(found):
+            found = TOO_MANY
+        if isinstance(found, LoginRefused):
+            self._refuse(connection, attempt, found)
+        else:
+            attempt.check = found
+            self._checking[connection.number] = attempt
+            self._shared.out.append(Authenticate(connection.number, found))
+        return None
+
+    def _is_full(self, found: LoginRefused | Check) -> bool:
+        """Tell whether a client has to log in again later, as too many logins are being checked.
+
+        A login that is refused without a check is treated alike, or the difference would show which users have a
+        password.
+        """
+        if isinstance(found, LoginRefused):
+            return found.code == "login" and any(map(self._is_full_of, CHECKS_MAX))
+        return self._is_full_of(type(found))
+
+    def _is_full_of(self, kind: type[Check]) -> bool:
+        return sum(isinstance(attempt.check, kind) for attempt in self._checking.values()) >= CHECKS_MAX[kind]
+
+    def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
+        """Take the result of a check; return the client if it may come in."""
+        attempt = self._checking.pop(event.connection)
+        found = self._checked(attempt, event.result)
+        connection = self._shared.connections.get(event.connection)
+        if connection is None or attempt.bye is not None:
+            return None  # what was found is remembered for the client's next try
+        if isinstance(found, LoginRefused):
+            self._refuse(connection, attempt, found)
+            return None
+        del self._attempts[connection.number]
+        connection.is_judged = False
+        return connection, self._entered(connection, attempt, found)
+
+    def _checked(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
+        assert attempt.check is not None, "an attempt without a check"
+        time_ms = attempt.time_ms + self._shared.now_ms - attempt.began_ms
+        return self._shared.gate.checked(attempt.check, result, time_ms)
+
+    def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
+        """Note who the client is; return its Hello without the secret, of which nobody has any more need."""
+        connection.permission, connection.guest = found.permission, found.guest
+        connection.is_renamed = found.client_id != attempt.hello.client_id
+        if found.ends_ms is not None:
+            connection.ends_ms = attempt.began_ms + found.ends_ms - attempt.time_ms
+        return msgspec.structs.replace(attempt.hello, client_id=found.client_id, password="")
+
+    def renew(self, connection: Connection, token: str) -> frames.TokenRenewed:
+        """Validate a new token for a connection, and return the answer."""
+        now_ms, user = self._shared.now_ms, connection.permission.user
+        if connection.ends_ms is None:
+            return frames.TokenRenewed(None, "this login is not by a token")
+        time_ms = max(connection.now_us, self._shared.time_us) // 1000  # the frame may have waited
+        found = self._shared.gate.renew(user, token, time_ms) if len(token) <= TOKEN_FRAME_BYTES else TOO_LONG
+        if isinstance(found, LoginRefused):
+            self._connections.refusal_log.write(
+                f"token refused: user {user!r}", connection.address, found.logged_reason
+            )
+            return frames.TokenRenewed(connection.ends_in_ms(now_ms), found.reason)
+        assert found.ends_ms is not None, "a token without an end"
+        connection.permission, connection.guest = found.permission, found.guest
+        connection.ends_ms = now_ms + found.ends_ms - time_ms
+        return frames.TokenRenewed(connection.ends_in_ms(now_ms))
+
+    def _refuse(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
+        attempt.bye = Bye(refused.code, refused.reason)
+        self._shared.counters[LOGINS_FOR["wrong" if refused.code == "login" else refused.code]] += 1
+        user = f"user {attempt.hello.user[:64]!r}" if attempt.hello.user else "a client"
+        self._connections.refusal_log.write(f"login refused: {user}", connection.address, refused.logged_reason)
+
+    def tick(self) -> None:
+        """Tell clients that they are refused, those included for whom the directory takes too long."""
+        for number, attempt in list(self._attempts.items()):
+            late = self._shared.now_ms - attempt.began_ms >= DIRECTORY_MS
+            if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
+                found = self._checked(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
+                if isinstance(found, LoginRefused):
+                    self._refuse(self._shared.connections[number], attempt, found)
+        for number, attempt in list(self._attempts.items()):
+            if attempt.bye is None or self._shared.now_ms - attempt.began_ms < REFUSED_MS:
+                return
+            self._connections.refuse(self._shared.connections[number], attempt.bye)
+
+    def forget(self, number: int) -> None:
+        """The connection is no more."""
+        self._attempts.pop(number, None)
+
+    def install(self, users: Users) -> set[str]:
+        """Let these users hold from here on, and end the connections of those who may not be here any more.
+
+        Return the names whose permission has changed.
+        """
+        gate = self._shared.gate
+        changed = gate.install(users)
+        logins: list[Connection | Session] = [*self._shared.connections.values(), *self._shared.sessions.values()]
+        for login in logins:
+            if login.guest is not None and gate.permission(login.permission.user, login.guest) != login.permission:
+                changed.add(login.permission.user)
+        for connection in list(self._shared.connections.values()):
+            if connection.permission.user not in changed or connection.is_judged:
+                continue
+            permission = gate.permission(connection.permission.user, connection.guest)
+            if permission is not None:
+                connection.permission = permission
+            elif connection.session is not None or connection.asked is not None:
+                self._connections.refuse(connection, Bye("login", "this user may not be here any more"))
+        return changed

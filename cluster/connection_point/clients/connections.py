@@ -1,0 +1,234 @@
+"""The clients' sockets: opened, pinged, and closed when a client is silent or does not read for too long.
+
+    WAITING   accepted; one Hello of at most 4 kB within 5 s
+    OPEN      logged in; frames in any order
+    (gone)    closed by either side; its subscriptions are removed from the matchers
+
+Anything that the state does not allow ends the connection, with a Bye that says why.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
+from cluster.connection_point.clients.refusal_log import RefusalLog
+from cluster.connection_point.clients.sweep import PASS_MS, Sweep
+from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.shared import Shared
+from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
+from cluster.messages.ids import SESSION_MASK
+from cluster.wire import frames
+from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
+from cluster.wire.frames import Bye
+
+TOKEN_FRAME_BYTES = 8192
+"""Size of the frame with the login where it may hold a token."""
+TLS_BEGINS = int.from_bytes(b"\x16\x03", "little")
+"""What the size of a frame ends with where it is the beginning of a TLS handshake. As a size it is above 64 kB."""
+
+
+class Connections:
+    """Opens and closes connections.
+
+    last_words: called with a session that is about to end with Bye, to tell its client what there is to tell.
+    gone: called with a connection that is no more, which may still have its session.
+    refusal_log: for lines about clients that are not let in.
+    _waiting: by number, those without a Hello yet, the oldest first.
+    """
+
+    def __init__(
+        self, shared: Shared, last_words: Callable[[Session], None], gone: Callable[[Connection], None]
+    ) -> None:
+        self._shared = shared
+        self._last_words = last_words
+        self._gone = gone
+        self._waiting: dict[int, Connection] = {}
+        self._sweep = Sweep(shared.connections, min(PASS_MS, shared.timing.client_heartbeat_ms))
+        self._admission = Admission(shared.limits.failures_per_second)
+        self.refusal_log = RefusalLog(shared)
+
+    def connected(self, number: int, address: str = "", certificate_name: str = "") -> None:
+        """Accept a connection; beyond a limit, refuse it, or the one that has waited longest for its Hello."""
+        if len(self._shared.connections) >= self._shared.limits.connections:
+            self._admission.fail(self._shared.now_ms, self._shared.out)
+            self.end(number, Bye("too_many", f"{self._shared.limits.connections} connections are open"))
+            return
+        if len(self._waiting) >= self._shared.limits.waiting_clients:
+            oldest = next(iter(self._waiting.values()))
+            self.refuse(
+                oldest, Bye("too_many", f"{self._shared.limits.waiting_clients} connections wait for their Hello")
+            )
+        first_frame_bytes = self._shared.limits.first_frame_bytes
+        if self._shared.gate.takes_tokens:
+            first_frame_bytes = max(first_frame_bytes, TOKEN_FRAME_BYTES)
+        connection = Connection(
+            number,
+            FrameReader(first_frame_bytes),
+            self._shared.now_ms,
+            self._shared.now_ms,
+            checked_ms=self._shared.now_ms,
+            address=address,
+            certificate_name=certificate_name,
+        )
+        self._shared.connections[number] = self._waiting[number] = connection
+        self._shared.counters["connections"] = len(self._shared.connections)
+
+    def open_inside(self, number: int) -> Connection:
+        """Return a new connection without a socket, for a client inside the connection point. No limit refuses it."""
+        now_ms = self._shared.now_ms
+        connection = Connection(number, FrameReader(0), now_ms, now_ms, checked_ms=now_ms)
+        self._shared.connections[number] = connection
+        self._shared.counters["connections"] = len(self._shared.connections)
+        return connection
+
+    def handshake_failed(self, address: str, reason: str) -> None:
+        """Take note of a connection that has ended before there was TLS on it."""
+        self._shared.counters["refused"] += 1
+        self._admission.fail(self._shared.now_ms, self._shared.out)
+        self.refusal_log.write("connection refused: a client", address, reason)
+
+    def refuse_too_large(self, connection: Connection, error: FrameTooLargeError) -> None:
+        """End a connection on which a frame was announced that is too large, or that speaks TLS instead."""
+        reason = str(error)
+        if connection.session is None and error.announced & 0xFFFF == TLS_BEGINS:
+            reason = "the client speaks TLS, which this port does not: its address begins with kittiwake://"
+            self.refusal_log.write("connection refused: a client", connection.address, reason)
+        self.refuse(connection, Bye("too_large", reason))
+
+    def full(self, number: int, full: bool) -> None:
+        """Take note that the client's socket is full, as the client does not read, or has room again."""
+        connection = self._shared.connections.get(number)
+        if connection is None or connection.ended:
+            return
+        connection.full_ms = self._shared.now_ms if full else None
+        if full:
+            self._sweep.wake(number)
+            self.pause(connection)
+            return
+        if connection.session is not None:
+            self._shared.touched[connection.session.key & SESSION_MASK] = connection.session
+        if not connection.bodies:
+            self.resume(connection)
+
+    def pause(self, connection: Connection) -> None:
+        """Stop reading the client's socket."""
+        if not connection.paused:
+            connection.paused = True
+            self._shared.out.append(PauseClient(connection.number))
+
+    def resume(self, connection: Connection) -> None:
+        """Read the client's socket again."""
+        if connection.paused:
+            connection.paused = False
+            # It could not be heard meanwhile: its deadlines begin anew.
+            connection.heard_ms = self._shared.now_ms
+            if connection.partial_ms is not None:
+                connection.partial_ms = self._shared.now_ms
+            self._shared.out.append(ResumeClient(connection.number))
+
+    def end(self, number: int, bye: Bye) -> None:
+        """Say why, and close the socket."""
+        self._shared.out.append(SendClient(number, encode_frame(bye)))
+        self._shared.out.append(CloseClient(number))
+
+    def refuse(self, connection: Connection, bye: Bye) -> None:
+        """End a connection and its session; the client is first told what was dropped and acknowledged."""
+        if connection.session is not None:
+            self._shared.tell_drops(connection.session)
+            self._last_words(connection.session)
+        if bye.code in (FAILED if connection.session is None else BROKEN):
+            self._admission.fail(self._shared.now_ms, self._shared.out)
+        self._shared.counters["refused"] += 1
+        self._shared.counters["slow_disconnected"] += bye.code == "slow"
+        self.forget(connection)
+        self.end(connection.number, bye)
+
+    def closed(self, connection: Connection) -> None:
+        """The socket is gone."""
+        if connection.number in self._waiting and connection.asked is None:
+            self._admission.fail(self._shared.now_ms, self._shared.out)
+        self.forget(connection)
+
+    def forget(self, connection: Connection) -> None:
+        """Forget a connection that has ended, and its session."""
+        self._shared.connections.pop(connection.number, None)
+        self._waiting.pop(connection.number, None)
+        self._shared.counters["connections"] = len(self._shared.connections)
+        self._gone(connection)
+
+    def logged_in(self, connection: Connection) -> None:
+        """Take note that the client has logged in."""
+        connection.reader.limit = self._shared.limits.frame_bytes
+        self._waiting.pop(connection.number, None)
+
+    # Time ---------------------------------------------------------------------------------------------------------
+
+    def begin(self, now_ms: int) -> None:
+        """Set the times of connections made before the first tick, when the time was not known."""
+        for connection in self._shared.connections.values():
+            connection.since_ms = connection.heard_ms = now_ms
+            connection.partial_ms = None if connection.partial_ms is None else now_ms
+            connection.full_ms = None if connection.full_ms is None else now_ms
+
+    def _stall_ms(self, session: Session) -> int:
+        """Return how long a client may hold up publishers."""
+        own = session.permission.limits.stall_ms
+        return self._shared.flow.stall_ms if own is None else min(own, self._shared.flow.stall_ms)
+
+    def _ping(self, connection: Connection, session: Session) -> None:
+        if connection.is_translated:
+            session.publications.settled = session.publications.acknowledged  # it never sends a frame twice
+            return
+        if not connection.pongs and session.publications.next_sequence is not None:
+            connection.pinged = session.publications.told
+        connection.pongs += 1
+        self._shared.write(session, frames.Ping())
+
+    def pong(self, connection: Connection, session: Session) -> None:
+        """Take a Pong: the client has read everything that was written before the Ping."""
+        if connection.pongs:
+            connection.pongs -= 1
+            if connection.pinged is not None:
+                session.publications.settled = max(session.publications.settled, connection.pinged)
+                connection.pinged = None
+
+    def check(self, former_ms: int) -> None:
+        """End connections that have been silent, or have not read, for too long; ping the others. former_ms: the time
+        of the tick before."""
+        now_ms, heartbeat_ms = self._shared.now_ms, self._shared.timing.client_heartbeat_ms
+        limits = self._shared.limits
+        for connection in self._sweep.portion(now_ms - former_ms):
+            pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
+            connection.checked_ms = now_ms
+            session = connection.session
+            bye = None
+            if connection.ends_ms is not None and now_ms >= connection.ends_ms:
+                bye = Bye("expired", "the login has ended, as its token said")
+            elif connection.full_ms is not None:
+                if now_ms - connection.full_ms > 3 * heartbeat_ms:
+                    bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
+            elif connection.paused or connection.ended:
+                pass  # nothing can be heard of it, as its socket is not read
+            elif session is None and not connection.is_judged and now_ms - connection.since_ms > limits.login_ms:
+                bye = Bye("timeout", f"no Hello within {limits.login_ms} ms")
+            elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
+                bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
+            elif (
+                session is not None and not connection.is_translated and now_ms - connection.heard_ms > 3 * heartbeat_ms
+            ):
+                bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
+            elif session is not None and session.holds:
+                if session.stalled_ms is None:
+                    session.stalled_ms = now_ms
+                elif now_ms - session.stalled_ms > self._stall_ms(session):
+                    bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
+            if bye is not None:
+                self.refuse(connection, bye)
+            elif session is not None:
+                if pings:
+                    self._ping(connection, session)
+                # MQTT has its own keep-alive, and only kept sessions with subscriptions can hold up publishers.
+                may_stall = session.durable is not None and session.subscriptions.held
+                if connection.is_translated and connection.ends_ms is connection.full_ms is None and not may_stall:
+                    self._sweep.rest(connection.number)

@@ -1,0 +1,257 @@
+"""Logs clients in: checks their Hello, finds the home of a durable session, ends an older connection of the client."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from cluster.config import Config
+from cluster.connection_point.clients.authentication import Authentication
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.records import Connection, Refusal, Session
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    Authenticated,
+    ClientBegan,
+    DurableEnded,
+    DurableHomes,
+    FindHome,
+    HomeFound,
+    Peer,
+    Send,
+    SessionOpened,
+)
+from cluster.users.gate import owner_of
+from cluster.users.permission import Permission
+from cluster.wire import frames
+from cluster.wire.frames import Bye
+from cluster.wire.results import PUBLISHER_PREFIX
+
+
+class Login:
+    """Logs clients in.
+
+    stops:   the cluster stops, and no client is let in.
+    _users:  user -> how many connections it has; kept where there are users.
+    _asking: client id -> how many questions to the coordinator, where its durable session is, are not answered.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        config: Config,
+        connections: Connections,
+        authentication: Authentication,
+        sessions: Sessions,
+        resident_sessions: ResidentSessions,
+        durable_sessions: DurableSessions,
+        receive_permissions: ReceivePermissions,
+        client_departure: ClientDeparture,
+    ) -> None:
+        self._shared = shared
+        self._durable = config.durable
+        self._connections = connections
+        self._authentication = authentication
+        self._sessions = sessions
+        self._resident_sessions = resident_sessions
+        self._durable_sessions = durable_sessions
+        self._receive_permissions = receive_permissions
+        self._client_departure = client_departure
+        self.stops = False
+        self._asking: Counter[str] = Counter()
+        self._users: Counter[str] = Counter()
+
+    def hello(self, connection: Connection, hello: frames.Hello) -> None:
+        """Check the client's first frame, and log it in, or ask first who it is and where its session lives. Raises
+        Refusal."""
+        assert self._shared.view is not None, "clients are let in before a view"
+        if hello.version != frames.VERSION:
+            raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
+        if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
+            raise Refusal("client_id", "a client id has 1 to 128 bytes, all printable")
+        if hello.client_id.startswith(PUBLISHER_PREFIX):
+            raise Refusal("client_id", f"client ids that begin with {PUBLISHER_PREFIX!r} belong to defined conditions")
+        if not 0 <= hello.instance < 1 << 64:
+            raise Refusal("malformed", "an instance is 0 <= instance < 2**64")
+        if hello.receive_window < 1:
+            raise Refusal("malformed", f"a receive window of {hello.receive_window}")
+        entered = self._authentication.judge(connection, hello)
+        if entered is not None:
+            self.enter(connection, entered)
+
+    def authenticated(self, event: Authenticated) -> Connection | None:
+        """Take the result of a check, and log the client in if it may come in. Return its connection if it is there."""
+        found = self._authentication.authenticated(event)
+        if found is None:
+            return None
+        connection, hello = found
+        try:
+            self.enter(connection, hello)
+        except Refusal as refusal:
+            self._connections.refuse(connection, refusal.bye)
+            return None
+        return connection
+
+    @property
+    def takes_durable(self) -> bool:
+        """Whether clients with a durable session are let in at present."""
+        return self._shared.view is not None and not self.stops and not self._client_departure.takes_none
+
+    def enter(self, connection: Connection, hello: frames.Hello) -> None:
+        """Log in a client that may come in, or ask first where its session lives. Raises Refusal."""
+        if self._client_departure.moving is not None:
+            raise Refusal("shutdown", "this connection point is about to leave")
+        if self.stops:
+            raise Refusal("shutdown", "the cluster stops")
+        if hello.durable:
+            if not 0 <= hello.expires_s <= self._durable.expires_s_max:
+                limit = self._durable.expires_s_max
+                raise Refusal("durable", f"expires is {hello.expires_s} s, the limit is {limit} s")
+            if hello.max_deliver < 0:
+                raise Refusal("durable", f"max_deliver is {hello.max_deliver}")
+            if self._client_departure.session_sender.settled:
+                raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
+            if self._resident_sessions.find(hello.client_id) is None:
+                # Another connection point may have it.
+                connection.asked = hello
+                self._ask(connection.number, hello)
+                return
+        self.open(connection, hello)
+
+    def open(self, connection: Connection, hello: frames.Hello) -> None:
+        """Log the client in."""
+        assert self._shared.view is not None, "clients are let in before a view"
+        older = self._shared.by_client_id.get(hello.client_id)
+        if connection.permission.user:
+            self._check_limits(connection.permission, hello, is_new=older is None)
+        if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
+            raise Refusal("durable", f"{self._durable.sessions} durable sessions live here")
+        if older is not None:
+            self.take_over(older, same_instance=older.instance == hello.instance)
+        if connection.begins_anew and not hello.durable:
+            self.forget_durable(hello.client_id)
+            self._shared.out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
+        window = min(hello.receive_window, self._shared.flow.receive_window)
+        session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
+        session.connection = connection.number
+        session.instance = hello.instance
+        session.knows_folds = hello.durable_folds if hello.durable else hello.folds
+        session.knows_shared_rules = hello.shared_rules
+        session.guest = connection.guest
+        connection.session = session
+        self._receive_permissions.hold(session, connection.permission)
+        self._connections.logged_in(connection)
+        self._shared.counters["logins_accepted"] += 1
+        if connection.permission.user:
+            connection.counted = connection.permission.user
+            self._users[connection.counted] += 1
+        self._shared.by_client_id[hello.client_id] = session
+        self._sessions.count()
+        if session.durable is None:
+            self._sessions.welcome(session, False, [])
+        self._shared.out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
+
+    def renew(self, connection: Connection, session: Session, token: str) -> None:
+        """Extend a login by a new token, whose role then applies to the session."""
+        answer = self._authentication.renew(connection, token)
+        session.guest = connection.guest
+        if connection.permission != session.permission:
+            self._receive_permissions.hold(session, connection.permission)
+        self._shared.write(session, answer)
+
+    def forget_durable(self, client_id: str) -> None:
+        """End the durable session of an MQTT client that begins anew, unless it is connected to it again."""
+        durable = self._resident_sessions.find(client_id)
+        if durable is not None and self._shared.sessions[durable.number].connection is None:
+            self._durable_sessions.end(self._shared.sessions[durable.number])
+
+    def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
+        """Refuse what is one too many for a user. is_new: the connection does not replace another one."""
+        limits, user = permission.limits, permission.user
+        if is_new and limits.connections is not None and self._users[user] >= limits.connections:
+            raise Refusal("too_many", f"user {user!r} has {limits.connections} connections, as many as its role allows")
+        if limits.durable_sessions is None or not hello.durable or self._resident_sessions.find(hello.client_id):
+            return
+        if sum(owner_of(one) == user for one in self._resident_sessions.client_ids) >= limits.durable_sessions:
+            raise Refusal("durable", f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit")
+
+    def left(self, connection: Connection) -> None:
+        """Take note that a connection is no more."""
+        self._authentication.forget(connection.number)
+        if connection.counted:
+            _take_off(self._users, connection.counted)
+
+    def take_over(self, older: Session, *, same_instance: bool) -> None:
+        """End the client's older connection, as it has logged in again."""
+        assert older.connection is not None, f"{older.client_id} is not connected"
+        connection = self._shared.connections[older.connection]
+        code = "moved" if same_instance else "taken_over"
+        self._connections.refuse(connection, Bye(code, f"client id {older.client_id!r} has connected again"))
+
+    def report(self) -> None:
+        """Tell the coordinator who is logged in and which durable sessions are here: it may be a new incarnation."""
+        asked = [(one.number, one.asked) for one in self._shared.connections.values() if one.asked is not None]
+        waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
+        self._shared.out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
+        self._asking.clear()  # an earlier incarnation may never have answered
+        for number, hello in asked:
+            self._ask(number, hello)
+        for session in self._shared.by_client_id.values():
+            opened = SessionOpened(session.client_id, session.key, session.instance)
+            self._shared.out.append(Send(COORDINATOR_PEER, opened))
+
+    def _ask(self, connection: int, hello: frames.Hello) -> None:
+        self._asking[hello.client_id] += 1
+        self._shared.out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
+
+    def home_found(self, message: HomeFound) -> Connection | None:
+        """Take the coordinator's answer where a durable session is: log the client in if it is here, or send it there.
+        Return the connection if its client is logged in now."""
+        client_id, home, address = message.client_id, message.home, message.address
+        connection = self._shared.connections.get(message.connection)
+        hello = None if connection is None else connection.asked
+        _take_off(self._asking, client_id)
+        if connection is None or hello is None or hello.client_id != client_id:
+            if home == self._shared.slot:
+                self._not_begun(client_id)
+            return None
+        connection.asked = None
+        if home != self._shared.slot:
+            if address:
+                connection.home = home
+                bye = Bye("redirect", f"the durable session lives at {Peer(CONNECTION_POINT, home)}", address)
+            elif home < 0:
+                bye = Bye("unavailable", "where the durable session lives is not known yet")
+            else:
+                bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
+            self._connections.refuse(connection, bye)
+            return None
+        try:
+            if self._client_departure.moving is not None or self._client_departure.session_sender.settled:
+                raise Refusal("shutdown", "this connection point is about to leave")
+            self.open(connection, hello)
+        except Refusal as refusal:
+            self._not_begun(client_id)
+            self._connections.refuse(connection, refusal.bye)
+            return None
+        return connection
+
+    def _not_begun(self, client_id: str) -> None:
+        """Tell the coordinator that a session, which was to begin here, has not: its client has gone. Not if another
+        connection of the client waits for the same answer."""
+        if self._resident_sessions.find(client_id) is None and client_id not in self._asking:
+            self._shared.out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
+
+
+def _take_off(counts: Counter[str], name: str) -> None:
+    """Count one less, and forget a name of which there is none. `Counter.__isub__` would look at all names."""
+    if counts[name] > 1:
+        counts[name] -= 1
+    else:
+        counts.pop(name, None)

@@ -1,0 +1,1 @@
+"""The path of a notification from an exit point to its client."""

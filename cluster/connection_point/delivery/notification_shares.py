@@ -1,0 +1,129 @@
+"""Splits a Deliver into each session's notifications.
+
+A Deliver holds each publication once, and a session's chunk needs its own copy. Sessions with many notifications each
+are served with numpy, for all of them at once. Most messages are small, and use plain Python.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.messages import Deliver
+from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, starts, u32, u64, unpack
+
+MANY = 128
+MANY_EACH = 4
+"""numpy is faster from MANY notifications on, if a session has at least MANY_EACH on average."""
+_FIRST_RUN = bytes(4)
+
+Names = list[tuple[str, int, int]]
+SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
+"""A session's number and its notifications, with the indexes of their runs and publications in the message."""
+
+
+def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
+    """Return each session's share, in the message's order. `names` are the message's runs without their tokens."""
+    sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
+    if notifications == sessions * (len(message.run) // 4):
+        return _whole(message, names)
+    if notifications >= max(MANY, MANY_EACH * sessions):
+        return _many(message, names)
+    return _few(message, names)
+
+
+def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
+    """Every session gets every publication, so the publications' columns stay as they are."""
+    size = len(message.run)
+    used, chosen = list(range(len(names))), range(size // 4)
+    if len(message.sessions) == 4:
+        hits = message.matches, message.numbers
+        chunk = Chunk(names, message.run, message.sequence, message.lengths, *hits, message.payload)
+        yield int.from_bytes(message.sessions, "little"), chunk, used, chosen
+        return
+    has_single_hits = len(message.numbers) == len(message.matches)
+    begin = first = 0
+    for number in unpack(UINT32, message.sessions):
+        matches = message.matches[begin : begin + size]
+        last = first + (size if has_single_hits else 4 * sum(unpack(UINT32, matches)))
+        numbers = message.numbers[first:last]
+        chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
+        yield number, chunk, used, chosen
+        begin, first = begin + size, last
+
+
+def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
+    run_of, sequence_of = unpack(UINT32, message.run), unpack(UINT64, message.sequence)
+    lengths, matches = unpack(UINT32, message.lengths), unpack(UINT32, message.matches)
+    publication = unpack(UINT32, message.publication)
+    payloads = cut(message.payload, lengths)
+    begin = first = 0
+    for number, count in zip(unpack(UINT32, message.sessions), unpack(UINT32, message.notifications), strict=True):
+        end = begin + count
+        last = first + 4 * sum(matches[begin:end])
+        chosen = publication[begin:end]
+        hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
+        if count == 1:
+            # Most shares: as below, without lists of one.
+            place = chosen[0]
+            used = [run_of[place]]
+            sequence, length = message.sequence[8 * place : 8 * place + 8], message.lengths[4 * place : 4 * place + 4]
+            chunk = Chunk([names[used[0]]], _FIRST_RUN, sequence, length, *hits, payloads[place])
+        else:
+            runs = [run_of[place] for place in chosen]
+            used = [0]
+            if len(names) > 1:
+                # A share names its own runs alone, counted from 0; they come in order.
+                used = sorted(set(runs))
+                own = {run: place for place, run in enumerate(used)}
+                runs = [own[run] for run in runs]
+            chunk = Chunk(
+                [names[run] for run in used],
+                pack(UINT32, runs),
+                pack(UINT64, [sequence_of[place] for place in chosen]),
+                pack(UINT32, [lengths[place] for place in chosen]),
+                *hits,
+                b"".join([payloads[place] for place in chosen]),
+            )
+        yield number, chunk, used, chosen
+        begin, first = end, last
+
+
+def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
+    publication = u32(message.publication).astype(np.intp)
+    counts = u32(message.notifications)
+    bounds = starts(counts)
+    hits = np.add.reduceat(u32(message.matches), bounds[:-1]).tolist()
+    sequence = u64(message.sequence).take(publication).tobytes()
+    lengths = u32(message.lengths).take(publication).tobytes()
+    payloads = pick(message.payload, message.lengths, publication)
+    if len(names) == 1:
+        run, used, run_bounds = bytes(len(lengths)), [0] * len(counts), list(range(len(bounds)))
+    else:
+        # A share names its own runs alone, counted from 0; they come in order.
+        run_of = u32(message.run).take(publication)
+        is_new = np.empty(len(run_of), np.bool_)
+        is_new[1:] = run_of[1:] != run_of[:-1]
+        is_new[bounds[:-1]] = True
+        ranks = is_new.cumsum(dtype=U32)
+        firsts = ranks[bounds[:-1]]
+        run, used = (ranks - firsts.repeat(counts)).tobytes(), run_of[is_new].tolist()
+        run_bounds = [*(firsts - 1).tolist(), len(used)]
+    places = memoryview(message.publication).cast("I")
+    begin = first = 0
+    for at, (number, end) in enumerate(zip(unpack(UINT32, message.sessions), bounds[1:].tolist(), strict=True)):
+        last = first + 4 * hits[at]
+        own = used[run_bounds[at] : run_bounds[at + 1]]
+        chunk = Chunk(
+            [names[one] for one in own],
+            run[4 * begin : 4 * end],
+            sequence[8 * begin : 8 * end],
+            lengths[4 * begin : 4 * end],
+            message.matches[4 * begin : 4 * end],
+            message.numbers[first:last],
+            b"".join(payloads[begin:end]),
+        )
+        yield number, chunk, own, places[begin:end]
+        begin, first = end, last

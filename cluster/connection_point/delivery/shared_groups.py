@@ -1,0 +1,105 @@
+"""Shared subscriptions at the connection point: which group a subscription is in, and doubles after a recovery.
+
+A subscription joins a group by its policy, `shared(NAME)`, so the group is stored and moved with a durable session. Its
+queue is treated as with drop_oldest. The exit point chooses among the members (`exit_point/shared_groups.py`).
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from hashlib import blake2b
+
+import numpy as np
+
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.records import Session
+from cluster.messages import GroupMember
+from cluster.mqtt.subscribing import carried_text
+from cluster.wire.columns import UINT32, UINT64, unpack
+from cluster.wire.frames import SHARED_POLICY
+from cluster.wire.results import NAME_ATTRIBUTE
+
+REMEMBERED = 50_000
+"""Notifications of shared subscriptions that are recognised if they come again; about 250 bytes each."""
+NAME_LENGTH = 1024
+"""The longest name of a group that is kept in a stored policy."""
+
+
+def split_policy(asked: str, role: str) -> tuple[str, str]:
+    """Return the policy of a subscription's queue, and the policy that is stored with the subscription.
+
+    The role is part of a group's name. Otherwise any user could join a group and take its publications away.
+    The stored policy is `shared(DIGEST) NAME`: the digest of role and name, and the name for `follow_role`.
+    """
+    if not asked.startswith(SHARED_POLICY):
+        return asked, asked
+    group, name = f"{SHARED_POLICY}{_digest(f'{role} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
+    return "drop_oldest", f"{group} {name}" if len(name) <= NAME_LENGTH else group
+
+
+def follow_role(session: Session, number: int) -> None:
+    """Store an open shared subscription under the group of its user's present role; the matchers are not told.
+
+    A policy has no name if that is too long, or an earlier release has stored it. A kept session has it in its filter.
+    """
+    asked, durable = session.subscriptions.asked, session.durable
+    held = asked[number] if durable is None else durable.subscriptions[number]
+    name = held.policy.partition(" ")[2] or carried_text(held.filter)
+    _, policy = split_policy(f"{SHARED_POLICY}{name})", session.permission.role)
+    if not name or _group(policy) == _group(held.policy):
+        return
+    if number in asked:
+        asked[number] = asked[number]._replace(policy=policy)
+    if durable is not None:
+        durable.hold(number, durable.subscriptions[number]._replace(policy=policy))
+
+
+def group_member(session: Session, number: int) -> GroupMember | None:
+    """Return what the matchers are told of an open subscription's group; None if it is not shared."""
+    held = (session.subscriptions.asked if session.durable is None else session.durable.subscriptions).get(number)
+    if held is None or not held.policy.startswith(SHARED_POLICY):
+        return None
+    session.subscriptions.shared_any = True
+    result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
+    grant = session.permission.result_grant() if result_filter else None
+    is_connected = session.connection is not None
+    return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant)
+
+
+def _group(stored_policy: str) -> int:
+    return _digest(stored_policy.partition(" ")[0])
+
+
+def _digest(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
+
+
+class GroupDeliveries:
+    """The publications that each group has lately been given at this connection point.
+
+    For other subscriptions a publication is a double if it has come to this connection point before. A group may not
+    have had it then: it went to a member at another connection point, which has crashed since.
+    """
+
+    def __init__(self) -> None:
+        self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
+
+    def without_doubles(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
+        """Return the notifications that are new. came_before: for each, whether its publication has been here."""
+        numbers = iter(unpack(UINT32, chunk.numbers))
+        runs, sequences = unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence)
+        kept = []
+        for run, sequence, count, again in zip(
+            runs, sequences, unpack(UINT32, chunk.matches), came_before, strict=True
+        ):
+            for _ in range(count):
+                held = session.subscriptions.held.get(next(numbers))
+                if held is None or held.member is None:
+                    kept.append(not again)
+                    continue
+                key = held.member.group, *chunk.runs[run][:2], sequence
+                kept.append(not again or key not in self._given)
+                self._given[key] = None
+                if len(self._given) > REMEMBERED:
+                    self._given.popitem(last=False)
+        return chunk if all(kept) else chunk.with_hits(np.array(kept))

@@ -1,0 +1,260 @@
+"""Begins durable sessions, connects them to their clients and ends them.
+
+A durable session (`durable/`) outlives its connections and this incarnation, as everything that it is owed is on disk.
+What relies on that is said only when it is there: that a publication is delivered, that a subscription is in force, and
+Welcome.
+
+The session has one client key for all its notifications. Each connection publishes under a further key of its own, so
+that an acknowledgement for an earlier connection is not taken for one of the present connection.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.delivery.shared_groups import group_member
+from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.journal import Recovered
+from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.context.filters import ContextFilters
+from cluster.connection_point.valid.validity import Validity
+from cluster.messages import (
+    ACCESS_POINT,
+    COORDINATOR_PEER,
+    DurableEnded,
+    Peer,
+    Send,
+    SubscriptionChange,
+    client_key,
+    subscription_id,
+)
+from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK
+from cluster.wire import columns, frames
+
+
+class DurableSessions:
+    """All that happens to durable sessions but deliveries. _unregistered: restored sessions, whose subscriptions the
+    matchers may not know. _retrying: by number, sessions in which refused notifications may wait for their retry."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        resident_sessions: ResidentSessions,
+        sessions: Sessions,
+        mqtt_sessions: MqttSessions,
+        publication_intake: PublicationIntake,
+        changes: Changes,
+        client_departure: ClientDeparture,
+        validity: Validity,
+        folds: Folds,
+    ) -> None:
+        self._folds = folds
+        self._shared = shared
+        self._resident_sessions = resident_sessions
+        self._journal = resident_sessions.journal
+        self._sessions = sessions
+        self._mqtt_sessions = mqtt_sessions
+        self._publication_intake = publication_intake
+        self._changes = changes
+        self._client_departure = client_departure
+        self._validity = validity
+        self._unregistered: list[Session] = []
+        self._retrying: dict[int, DurableSession] = {}
+
+    def restore(self, recovered: Recovered) -> None:
+        """Take over the sessions that an earlier incarnation of this slot has left on disk."""
+        for publisher, instance, sequence in recovered.took:
+            self._shared.watermarks.raise_to((publisher, instance), sequence)
+        for durable in self._resident_sessions.restore(recovered):
+            session = self.detached(durable, Peer(ACCESS_POINT, 0))
+            for number, held in durable.subscriptions.items():
+                identity = subscription_id(session.key, number)
+                session.subscriptions.held[number] = SubscriptionChange(
+                    self._changes.number(), identity, held.normal_form, group_member(session, number)
+                )
+            self._unregistered.append(session)
+
+    def detached(self, durable: DurableSession, access_point: Peer) -> Session:
+        """Return a session without a connection."""
+        session = self._shared.sessions[durable.number] = Session(
+            None,
+            durable.client_id,
+            client_key(self._shared.slot, durable.number),
+            durable.instance,
+            access_point,
+            self._sessions.outbox(1),
+            durable,
+            subscriptions=ClientSubscriptions(serving=durable.serving, initials=durable.initials),
+            context=durable.context,
+        )
+        texts = {number: held.filter for number, held in durable.subscriptions.items()}
+        session.context_filters = ContextFilters.restored(durable.context, durable.context_valid, texts)
+        # Matches of a subscription that was closed earlier may still come, and it may have had any number.
+        session.subscriptions.live = columns.mask_with(session.subscriptions.live, SUBSCRIPTION_MASK)
+        session.subscriptions.live[list(durable.subscriptions)] = True
+        session.subscriptions.closed_any = True
+        return session
+
+    def awaits(self, session: Session) -> bool:
+        """Tell whether a restored session's subscriptions are still to be told to the matchers."""
+        return any(one is session for one in self._unregistered)
+
+    def register(self) -> None:
+        """Send the restored subscriptions to the matchers, unless a recovery has done so; clients are let in next."""
+        unregistered, self._unregistered = self._unregistered, []
+        for session in unregistered:
+            for held in list(session.subscriptions.held.values()):
+                number = held.subscription & SUBSCRIPTION_MASK
+                change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+                session.subscriptions.held[number] = change
+                self._changes.send(session.access_point, [change])
+        self._mqtt_sessions.serve()
+
+    def attach(self, hello: frames.Hello, window: int) -> Session:
+        """Begin a durable session, or connect the client to the one it has; Welcome is sent when that is on disk."""
+        durable = self._resident_sessions.find(hello.client_id)
+        resumed = durable is not None
+        listed: list[tuple[int, str, str]] = []
+        if durable is None:
+            session = self._sessions.new(hello, 1)
+            durable = session.durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
+            session.subscriptions.serving, session.subscriptions.initials = durable.serving, durable.initials
+            session.context = durable.context
+        else:
+            session = self._shared.sessions[durable.number]
+            if hello.session != durable.name:
+                listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
+        number = self._sessions.number()
+        session.publications.key = client_key(self._shared.slot, number)
+        self._publication_intake.begin(number, session)
+        durable.attach(
+            window,
+            hello.instance,
+            expires_s=hello.expires_s,
+            max_deliver=hello.max_deliver,
+            reports_handed=hello.reports_handed,
+        )
+        self._folds.tell_failures(session)
+        session.greeting = (resumed, listed)
+        self._journal.then(partial(self.greet, session))
+        return session
+
+    def greet(self, session: Session) -> None:
+        """Send the client of a durable session its Welcome, if the connection is on disk and the matchers have answered
+        all changes of the session."""
+        durable, greeting = session.durable, session.greeting
+        if greeting is not None:
+            self._changes.tell_groups(session)
+        if greeting is not None and durable is not None and durable.is_open and session.subscriptions.in_force:
+            session.greeting = None
+            self._mqtt_sessions.greet(session, durable)
+            self._sessions.welcome(session, *greeting)
+            self._shared.touched[durable.number] = session
+
+    def detach(self, session: Session, durable: DurableSession) -> None:
+        """Take note that the connection has ended; the session stays."""
+        session.connection = None
+        session.greeting = None
+        self._changes.tell_groups(session)
+        self._publication_intake.end(session)
+        durable.detach(self._shared.now_ms or None)  # there is no clock before the first tick
+        self._mqtt_sessions.publish_will_if_due(durable)
+        self._shared.touched[durable.number] = session
+
+    def end(self, session: Session) -> None:
+        """End a session that its client has closed, that has expired, or that has moved to another connection point."""
+        self._mqtt_sessions.publish_will(session)
+        self.discard(session)
+        self._shared.out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
+        self._client_departure.ended(session)
+
+    def discard(self, session: Session) -> None:
+        """Forget a session that has no connection, here and at the matchers."""
+        durable = session.durable
+        assert durable is not None, "not durable"
+        self._unregistered = [one for one in self._unregistered if one is not session]
+        del self._shared.sessions[durable.number]
+        self._shared.client_names.end(session.key)
+        self._shared.touched.pop(durable.number, None)
+        for initial in durable.serving.values():
+            self._validity.forget(durable.number, initial)
+        self._folds.forget(session)
+        self._resident_sessions.end(durable)
+        self._changes.close_all(session)
+        session.subscriptions.held.charge_to(None)
+
+    def settle(self, session: Session, frame: frames.Settle) -> None:
+        """Record which notifications the client has acknowledged, handed out and refused. Raises Refusal."""
+        durable = session.durable
+        if durable is None:
+            raise Refusal("malformed", "Settle in a session that is not durable")
+        packed = frame.acknowledged, frame.handed, frame.refused
+        if any(len(column) % 8 for column in packed):
+            raise Refusal("malformed", "the columns of Settle are not of uint64")
+        acknowledged, handed, refused = (columns.unpack(columns.UINT64, column) for column in packed)
+        now_ms = self._shared.now_ms
+        if not (durable.acknowledge(acknowledged) and durable.count_handed(handed) and durable.refuse(refused, now_ms)):
+            raise Refusal("malformed", "Settle names a position that was never sent")
+        if durable.has_delayed:
+            self._retrying[durable.number] = durable
+        session.stalled_ms = None
+        self._shared.touched[durable.number] = session
+
+    def set_aside(self, session: Session, frame: frames.SetAside) -> int:
+        """Set aside the subscriptions that no program reads, as the client asks, and answer when that is on disk.
+        Return how many notifications were moved by it. Raises Refusal."""
+        durable = session.durable
+        if durable is None:
+            raise Refusal("malformed", "SetAside in a session that is not durable")
+        if len(frame.numbers) % 4 or len(frame.kept) % 8:
+            raise Refusal("malformed", "the columns of SetAside are not of uint32 and uint64")
+        numbers = columns.unpack(columns.UINT32, frame.numbers)
+        if any(number in durable.serving for number in numbers):
+            reason = "one of the subscriptions is still being given what is valid"
+            self._shared.write(session, frames.Refused(frame.request, "serving", reason, None, None))
+            return 0
+        moved = durable.set_aside(numbers, frozenset(columns.unpack(columns.UINT64, frame.kept)))
+        self._journal.then(partial(self._has_set_aside, session, session.connection, frame.request))
+        self._shared.touched[durable.number] = session
+        return moved
+
+    def _has_set_aside(self, session: Session, connection: int | None, request: int) -> None:
+        if connection == session.connection:
+            self._shared.write(session, frames.Done(request))
+
+    def told(self) -> None:
+        """Take note that a recovery sends all subscriptions to the matchers, the restored ones included."""
+        self._unregistered = []
+
+    def publish_wills(self) -> None:
+        """Publish the wills that are due; during a recovery they stay on disk."""
+        if not self._shared.recovering:
+            for durable in self._resident_sessions:
+                self._mqtt_sessions.publish_will_if_due(durable)
+
+    def tick(self) -> None:
+        """Retry refused notifications that are due, and end expired sessions."""
+        for number, durable in list(self._retrying.items()):
+            durable.retry_due(self._shared.now_ms)
+            if not durable.has_delayed:
+                del self._retrying[number]
+        if self._journal.is_disk_full:
+            # Their windows move only with the disk, so these clients are not the slow ones.
+            for durable in self._resident_sessions:
+                self._shared.sessions[durable.number].stalled_ms = None
+        self._expire()
+
+    def _expire(self) -> None:
+        """End the sessions that have been without a connection for too long, and those of users that were removed."""
+        if self._shared.view is None:
+            return  # nothing can be sent to the matchers yet
+        for durable in self._resident_sessions.expired(self._shared.now_ms, self._shared.gate):
+            self.end(self._shared.sessions[durable.number])

@@ -1,0 +1,52 @@
+"""Sums over all sessions, for the gauges that a connection point reports several times a second."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.records import Session
+
+EXACT_SESSIONS: Final = 500
+"""Up to so many sessions are counted whenever the gauges are read, in a third of a millisecond."""
+
+
+class SessionTotals:
+    """The sums: exact for up to EXACT_SESSIONS sessions, else up to two seconds old.
+
+    _counted: by the last complete sweep; None if there was none. _counting: by the sweep that is under way.
+    """
+
+    def __init__(self, sessions: Mapping[int, Session]) -> None:
+        self._sessions = sessions
+        self._sweep = Sweep(sessions)
+        self._counted: dict[str, int] | None = None
+        self._counting: Counter[str] = Counter()
+
+    def tick(self, elapsed_ms: int) -> None:
+        """Count the next portion of the sessions, if there are many."""
+        if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
+            self._counted = None
+            return
+        self._counting.update(_totals(self._sweep.portion(elapsed_ms)))
+        if self._sweep.is_complete:
+            self._counted, self._counting = dict(self._counting), Counter()
+
+    def gauges(self) -> dict[str, int]:
+        """Return how many notifications wait, in ordinary and in durable sessions, and the number of subscriptions."""
+        return self._counted or _totals(self._sessions.values())
+
+
+def _totals(sessions: Iterable[Session]) -> dict[str, int]:
+    queued = durable_queued = subscriptions = 0
+    for session in sessions:
+        if not session.subscriptions.held and session.durable is None:
+            continue  # most devices
+        subscriptions += len(session.subscriptions.held)
+        if session.durable is None:
+            queued += session.outbox.queued
+        elif session.durable.arriving is None:
+            durable_queued += session.durable.queued
+    return {"queued": queued, "durable_queued": durable_queued, "subscriptions": subscriptions}

@@ -1,0 +1,144 @@
+"""What a connection point knows of a subscription and of what became of a publication: the answer to `Explain`.
+
+A JSON document of facts; `verdict.py` judges them, on the operator's side. It has
+
+    subscriber    if the session is here: how it stands, its subscription, and its notification of the publication
+    publisher     if the publisher is logged in here, or was: how far its publications have come
+
+Whether the filter matches is judged on the operator's side: the publication's attributes are not known here, and
+judging would take time from the clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
+from cluster.language.context import names_in
+from cluster.messages import Explain, Explained, subscription_id
+
+if TYPE_CHECKING:
+    from cluster.connection_point.records import Connection, Session
+
+Document = dict[str, Any]
+
+
+def explained(
+    question: Explain,
+    recent: Recent,
+    subscriber: Session | None,
+    connection: Connection | None,
+    publisher: Session | None,
+    underway: Callable[[int], bool],
+    own_form: Callable[[Session, int], bytes],
+    now_us: int = 0,
+) -> Explained:
+    """Return the answer.
+
+    connection: the subscriber's, if it has one. underway: whether a change is not confirmed. own_form: the normal form
+    of a subscription's filter, without its user's permission. now_us: the time of day.
+    """
+    document: Document = {}
+    if subscriber is not None:
+        document["subscriber"] = _subscriber(question, recent, subscriber, connection, underway, own_form, now_us)
+    if question.publisher:
+        facts = _publisher(question, recent, publisher)
+        if facts:
+            document["publisher"] = facts
+    return Explained(question.question, msgspec.json.encode(document))
+
+
+def _subscriber(
+    question: Explain,
+    recent: Recent,
+    session: Session,
+    connection: Connection | None,
+    underway: Callable[[int], bool],
+    own_form: Callable[[Session, int], bytes],
+    now_us: int,
+) -> Document:
+    outbox, durable = session.outbox, session.durable
+    facts: Document = {
+        "client_id": session.client_id,
+        "client": session.key,
+        "connected": connection is not None,
+        "reads": connection is not None and connection.full_ms is None,
+        "credit": outbox.has_credit() if durable is None else durable.has_credit(),
+        "queued": outbox.queued if durable is None else durable.queued,
+        "sent": outbox.flight.sent,
+        "consumed": outbox.flight.consumed,
+        "held_runs": len(session.holds),
+        "moved": session.moved,
+        "subscriptions": len(session.subscriptions.held),
+        "subscription": None,
+        "notification": None,
+    }
+    number = question.number
+    if number in session.subscriptions.held:
+        change = session.subscriptions.held[number]
+        asked = session.subscriptions.asked.get(number)
+        facts["subscription"] = {
+            "id": subscription_id(session.key, number),
+            "number": number,
+            "policy": None if asked is None else asked.policy,
+            "asked_us": None if asked is None else asked.asked_us,
+            "change": change.change,
+            "confirmed": not underway(change.change),
+            "normal_form": own_form(session, number),
+            "permission": None if session.permission.unrestricted_receive else session.permission.receives,
+            "dropped_lately": recent.drops(session.key, number),
+        }
+        if number in session.folds and (query := session.folds[number].query) is not None:
+            facts["subscription"]["rule"] = query.text
+        names = names_in(f"{session.spelling(number)} {facts['subscription'].get('rule', '')}")
+        if names:
+            facts["subscription"]["context"] = {name: session.context.get(name) for name in names}
+        if names and session.context_filters is not None:
+            facts["subscription"]["context_us"] = session.context_filters.changed_us
+    if question.publisher:
+        facts["notification"] = _notification(question, recent, session) or _folded(question, session, now_us)
+    return facts
+
+
+def _folded(question: Explain, session: Session, now_us: int) -> Document | None:
+    """Return that the subscription's rule has taken the publication, and how it stands; None if that is not known."""
+    folded = session.folds.get(question.number)
+    found = None if folded is None else folded.explain(question.publisher, question.sequence, now_us)
+    if found is None:
+        return None
+    return {"state": "folded", "taken_us": found[0], "detail": found[1], "numbers": [question.number]}
+
+
+def _notification(question: Explain, recent: Recent, session: Session) -> Document | None:
+    """Return where the publication's notification is: waiting, sent, consumed or dropped; None if there is no trace."""
+    if session.durable is not None:
+        return session.durable.find(question.publisher, question.sequence)
+    for chunk in session.outbox.waiting():
+        found = look(columns_of(chunk), question.publisher, question.sequence)
+        if found is not None:
+            _, taken_us, numbers = found
+            return {"state": "waiting", "taken_us": taken_us, "numbers": numbers}
+    kept = recent.find(session.key, question.publisher, question.sequence)
+    if kept is None:
+        return None
+    if kept.reason:
+        return {"state": "dropped", "reason": kept.reason, "taken_us": kept.taken_us, "numbers": kept.numbers}
+    state = "consumed" if kept.place <= session.outbox.flight.consumed else "sent"
+    return {"state": state, "taken_us": kept.taken_us, "numbers": kept.numbers}
+
+
+def _publisher(question: Explain, recent: Recent, session: Session | None) -> Document:
+    facts: Document = {}
+    name, sequence = question.publisher, question.sequence
+    if session is not None:
+        facts["published"] = (
+            None if session.publications.next_sequence is None else session.publications.next_sequence - 1
+        )
+        facts["acknowledged"] = session.publications.acknowledged
+    for fact, found in (("taken_us", recent.taken_us(name, sequence)), ("rejected", recent.rejection(name, sequence))):
+        if found is not None:
+            facts[fact] = found
+    return facts

@@ -1,0 +1,170 @@
+"""Moves the state of rules with a client whose session is not durable, when its connection point leaves.
+
+For a while such a client has two sessions (`client_departure.py`):
+
+    1. It logs in at the new connection point with `Hello.moving` and opens its subscriptions. Their rules keep what
+       matches in their backlogs, and tell nothing.
+    2. It names the new session to the former connection point (`Moved.successor`), whose rules go on as before.
+    3. When all that was underway has come there and is written to the client, those rules stop. Their state goes to the
+       new connection point in pieces (HandFolds), each sent until it is answered. Then the client gets Bye.
+    4. The client says MoveOver at the new connection point. If it has read up to that Bye and the whole state is there,
+       the rules go on (`fold_resumption.py`). Otherwise they begin anew and tell `restarted`.
+
+The client decides the last step because it alone knows whether it has got all that the former rules told.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+import msgspec
+
+from cluster.connection_point.migration.session_sender import ASK_AGAIN_MS, PIECE_BYTES
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.fold_resumption import FoldResumption
+from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
+from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.valid.initial import Initial
+from cluster.connection_point.valid.validity import Validity
+from cluster.messages import ClientKey, FoldsTaken, HandFolds, Relay, slot_of
+from cluster.messages.ids import SESSION_MASK
+
+ATTEMPTS = 5
+"""How often one piece is sent before the state is given up."""
+
+
+class _MovedRules(msgspec.Struct, array_like=True):
+    """The rules of a session. receives: `Session.folded_under`. marks: how far they have taken each publisher."""
+
+    receives: str | None
+    marks: Sequences
+    folds: dict[int, MovedFold]
+
+
+_moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
+
+
+@dataclass(slots=True)
+class _StateUnderway:
+    """The state of a session's rules on its way to the client's next connection point, in pieces.
+
+    offset: where the current piece begins in `state`. attempts, sent_ms: how often it was sent, and when last.
+    """
+
+    session: Session
+    successor: ClientKey
+    state: bytes
+    offset: int = 0
+    attempts: int = 0
+    sent_ms: int = 0
+
+
+class FoldMoves:
+    """Both ends of such moves. _underway: by the key of the session that leaves."""
+
+    def __init__(self, shared: Shared, resumption: FoldResumption, changes: Changes, validity: Validity) -> None:
+        self._shared = shared
+        self._resumption = resumption
+        self._changes = changes
+        self._validity = validity
+        self._underway: dict[int, _StateUnderway] = {}
+
+    # At the connection point that leaves -----------------------------------------------------------------------------
+
+    def moved(self, session: Session, successor: int | None) -> None:
+        """Take Moved. After a second one nothing is handed over: that session may have missed readings."""
+        self.move_over(session, is_whole=False)
+        is_usable = not session.moved and session.durable is None
+        session.rules.successor = successor if is_usable else None
+
+    def hand_over(self, session: Session) -> bool:
+        """Stop the rules of a client that has got all they told, and send their state; tell whether that is done."""
+        rules = session.rules
+        if session.folds and rules.successor is not None and not rules.are_stopped:
+            rules.are_stopped = True
+            folds = {number: folded.moved() for number, folded in session.folds.items()}
+            state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds))
+            self._underway[session.key] = _StateUnderway(session, ClientKey(rules.successor), state)
+            self._send(self._underway[session.key])
+        return session.key not in self._underway
+
+    def _send(self, underway: _StateUnderway) -> None:
+        shared, session, offset = self._shared, underway.session, underway.offset
+        if shared.recovering or shared.view is None:
+            return
+        slot = slot_of(underway.successor)
+        if underway.attempts == ATTEMPTS or slot not in shared.view.connection_points:
+            self._finish(session)
+            return
+        underway.attempts += 1
+        underway.sent_ms = shared.now_ms
+        piece, size = underway.state[offset : offset + PIECE_BYTES], len(underway.state)
+        message = HandFolds(session.key, underway.successor, session.client_id, session.instance, offset, size, piece)
+        shared.relay(Relay(shared.slot, [slot], message))
+
+    def taken(self, answer: FoldsTaken) -> None:
+        """Send the next piece, or let the client go."""
+        underway = self._underway.get(answer.former)
+        if underway is None:
+            return
+        if answer.size is None or answer.size >= len(underway.state):
+            self._finish(underway.session)
+        elif answer.size > underway.offset:
+            underway.offset, underway.attempts = answer.size, 0
+            self._send(underway)
+
+    def _finish(self, session: Session) -> None:
+        del self._underway[session.key]
+        if self._shared.sessions.get(session.key & SESSION_MASK) is session:
+            self._shared.touched[session.key & SESSION_MASK] = session
+
+    def tick(self) -> None:
+        """Send again what is not answered."""
+        for underway in list(self._underway.values()):
+            if self._shared.now_ms - underway.sent_ms >= ASK_AGAIN_MS:
+                self._send(underway)
+
+    # At the new connection point -------------------------------------------------------------------------------------
+
+    def receive(self, sender: int, message: HandFolds) -> None:
+        """Keep a piece for the client's new session, and say how much of the state is here."""
+        shared = self._shared
+        session = shared.by_client_id.get(message.client_id)
+        size = None
+        if session is not None and (session.key, session.instance) == (message.successor, message.instance):
+            coming = session.rules.coming
+            if coming is not None and coming.former in (None, message.former):
+                coming.former, coming.size = message.former, message.size
+                if message.offset == len(coming.state):
+                    coming.state += message.piece
+                size = len(coming.state)
+        if not shared.recovering and shared.view is not None:
+            shared.relay(Relay(shared.slot, [sender], FoldsTaken(message.former, size)))
+
+    def move_over(self, session: Session, *, is_whole: bool) -> None:
+        """Let the rules of a client that has moved here go on. is_whole: it has got all that the former ones told."""
+        rules = session.rules
+        coming, rules.coming = rules.coming, None
+        if coming is None:
+            return
+        states: dict[int, MovedFold] = {}
+        if is_whole and len(coming.state) == coming.size:
+            moved = _moved_rules(coming.state)
+            if moved.receives == rules.receives:
+                states, rules.taken_before = moved.folds, moved.marks
+        for folded in [one for one in session.folds.values() if one.awaits_state]:
+            restarted = partial(self._give_valid, wanted=folded.awaits_valid)
+            self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
+
+    def _give_valid(self, folded: FoldedSubscription, *, wanted: bool) -> None:
+        """Give a rule that begins anew what is valid, if its client has asked for that."""
+        subscriptions, number = folded.session.subscriptions, folded.number
+        held = subscriptions.held.get(number)
+        if wanted and held is not None and held.normal_form is not None:
+            folded.awaits_valid = True
+            initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
+            if not self._shared.recovering and held.change not in self._changes.underway:
+                self._validity.ask(folded.session.key & SESSION_MASK, initial)

@@ -1,0 +1,329 @@
+"""A connection point that is to leave sends its durable sessions to others that stay. `session_receiver.py` is the
+other side. Each session goes through these steps:
+
+    bringing   The new home gets the session's subscriptions and has the matchers hold them there too. From then on what
+               they match is on disk at both homes.
+    held       The new home has confirmed that. When all sessions are held, the coordinator is asked for a view change
+               that changes no slices: it separates what is matched before from what is matched after.
+    freezing   That view change is over. Everything that was matched before it has come here, everything after it is the
+               new home's. This home takes nothing more for its durable sessions, and writes that to disk.
+    handing    That is on disk. Clients are sent away, and all that a session has goes to the new home, together with
+               how far this connection point has received each publisher, so that the new home can leave out doubles.
+    (gone)     The new home has everything on disk, and the coordinator knows it as the session's home.
+
+Before freezing, the move can be taken back, and the new home forgets what it was brought. From freezing on, it is
+always completed. If this connection point dies, its next incarnation finds the frozen sessions on disk and sends
+everything again; if the new home dies, what it has lost is sent again too. At any time the session has exactly one
+home: this one, until the new one has all of it on disk.
+
+From bringing on, a client that asks to change its subscriptions has to wait. All sessions are frozen at once, only
+while none arrives here, and no new one begins before they are gone; so one record on disk of how far publishers were
+received is right for all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.durable import StoredNotification
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.fold_resumption import moved_folds
+from cluster.connection_point.shared import Shared
+from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession, Relay
+from cluster.messages.ids import first_number
+from cluster.wire.frames import Bye
+from cluster.wire.sequences import Watermarks
+
+ASK_AGAIN_MS = 1_000
+PIECE_BYTES = 32 << 10
+"""In one message, as far as its last part does not go over it."""
+ENTRY_BYTES = 100
+"""What a part of a piece takes beside its texts, about."""
+
+
+@dataclass(slots=True)
+class DepartingSession:
+    """A session on its way to another connection point.
+
+    receiver: its new home; None while there is none. refused: connection points that are to leave as well.
+    pieces:   what the receiver is being sent; the piece at `place` was sent at `asked_ms` and is not answered.
+    """
+
+    session: Session
+    handover: int
+    receiver: int | None = None
+    refused: set[int] = field(default_factory=set)
+    pieces: list[BringSession | HandSession] = field(default_factory=list)
+    place: int = 0
+    asked_ms: int = 0
+    held: bool = False
+
+
+class SessionSender:
+    """Sends all durable sessions away. end: called with a session that has arrived at its new home.
+
+    frozen:   nothing more is taken for these sessions, and that is on disk.
+    _freezes: the move can't be taken back. _flushes: a view change has begun since all sessions were held.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        incarnation: int,
+        resident_sessions: ResidentSessions,
+        connections: Connections,
+        end: Callable[[Session], None],
+    ) -> None:
+        self._shared = shared
+        self._resident_sessions = resident_sessions
+        self._journal = resident_sessions.journal
+        self._connections = connections
+        self._end = end
+        self._next = first_number(incarnation)
+        self._hands: dict[str, DepartingSession] = {}
+        self._addresses: list[str] = []
+        self._flushes = False
+        self._freezes = False
+        self.frozen = False
+        self._marks = Watermarks(0)
+
+    @property
+    def forgotten(self) -> bool:
+        """Whether the end of every session is on disk, so that no later incarnation finds one."""
+        return self._journal.has(self._resident_sessions.last_end)
+
+    @property
+    def underway(self) -> bool:
+        """Whether some session is on its way, or is about to be."""
+        return bool(self._hands)
+
+    @property
+    def all_held(self) -> bool:
+        """Whether every session is held by its new home, so that the coordinator is to begin the view change that
+        separates what each home delivers. It changes no slices."""
+        if self._freezes or self._resident_sessions.arriving:
+            return False
+        return bool(self._hands) and all(hand.held for hand in self._hands.values())
+
+    @property
+    def settled(self) -> bool:
+        """Whether the move can't be taken back any more."""
+        return self._freezes
+
+    def restore(self) -> None:
+        """Go on sending the sessions that an earlier incarnation has frozen."""
+        for client_id in self._resident_sessions.client_ids:
+            durable = self._resident_sessions.find(client_id)
+            assert durable is not None, "just listed"
+            if durable.frozen_to is not None:
+                self._freezes = self.frozen = True
+                self._add(self._shared.sessions[durable.number]).receiver = durable.frozen_to
+        self._marks = self._shared.watermarks.copy()
+
+    def begin(self, addresses: list[str]) -> None:
+        """Send all sessions away. addresses: of connection points that tell clients where their session is."""
+        self._addresses = addresses
+        if self._freezes:
+            return
+        for client_id in self._resident_sessions.client_ids:
+            durable = self._resident_sessions.find(client_id)
+            if client_id not in self._hands and durable is not None:
+                self._bring(self._add(self._shared.sessions[durable.number]))
+
+    def stay(self) -> None:
+        """Take the move back, as this connection point stays. Without effect from freezing on."""
+        if self._freezes:
+            return
+        hands, self._hands = self._hands, {}
+        for hand in hands.values():
+            self._tell_to_keep(hand)
+        self._flushes = False
+
+    def ended(self, session: Session) -> None:
+        """Take note that a session has ended here."""
+        hand = self._hands.pop(session.client_id, None)
+        if hand is not None and not self._freezes:
+            self._tell_to_keep(hand)
+        if not self._hands:
+            self._freezes = self.frozen = self._flushes = False
+
+    def _tell_to_keep(self, hand: DepartingSession) -> None:
+        if hand.receiver is not None:
+            self._tell(hand.receiver, KeepSession(hand.handover, hand.session.client_id))
+
+    def _add(self, session: Session) -> DepartingSession:
+        self._next += 1
+        hand = self._hands[session.client_id] = DepartingSession(session, self._next)
+        return hand
+
+    # To the other home -------------------------------------------------------------------------------------------
+
+    def _bring(self, hand: DepartingSession) -> None:
+        """Send the session's subscriptions to its new home; choose one first, if there is none."""
+        self._flushes = False
+        durable = hand.session.durable
+        assert durable is not None, "not durable"
+        if hand.receiver is None:
+            view = self._shared.view
+            others = [] if view is None else [slot for slot in view.connection_points if slot != self._shared.slot]
+            able = [slot for slot in others if slot not in hand.refused]
+            if not able:
+                hand.refused.clear()  # asked again in a while: others are to come, or some of these will stay after all
+                hand.asked_ms = self._shared.now_ms
+                return
+            hand.receiver = able[durable.number % len(able)]
+        portions: list[list[tuple[int, str, str, bytes]]] = [[]]
+        size = 0
+        for number, held in sorted(durable.subscriptions.items()):
+            portions[-1].append((number, *held))
+            size += len(held.filter) + len(held.normal_form) + ENTRY_BYTES
+            if size > PIECE_BYTES:
+                portions.append([])
+                size = 0
+        after, last = durable.after(), len(portions) - 1
+        hand.pieces = [
+            BringSession(
+                hand.handover,
+                durable.client_id,
+                self.frozen,
+                after,
+                place,
+                place == last,
+                portion,
+                context=dict(durable.context),
+            )
+            for place, portion in enumerate(portions)
+        ]
+        hand.held = False
+        self._say(hand, 0)
+
+    def _hand(self, hand: DepartingSession) -> None:
+        """Send everything that the session has to its new home."""
+        durable = hand.session.durable
+        assert durable is not None, "not durable"
+        state, deliveries, entries = durable.handed()
+        name, keep = durable.client_id, hand.handover
+        pieces = [HandSession(keep, name, 0, False, state, deliveries, b"", [])]
+        portion: list[tuple[int, StoredNotification]] = []
+        size = 0
+        for place, entry in enumerate(entries, 1):
+            portion.append(entry)
+            size += len(entry[1].payload) + len(entry[1].numbers) + ENTRY_BYTES
+            if size > PIECE_BYTES or place == len(entries):
+                encoded = msgspec.msgpack.encode(portion)
+                pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", encoded, []))
+                portion, size = [], 0
+        marks = self._marks if durable.marks is None else durable.marks
+        flat = [(*origin, upto) for origin, upto in marks.items()]
+        most = PIECE_BYTES // ENTRY_BYTES
+        for begin in range(0, len(flat), most):
+            pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", flat[begin : begin + most]))
+        folds = moved_folds(hand.session)
+        for begin in range(0, len(folds), PIECE_BYTES):
+            piece = folds[begin : begin + PIECE_BYTES]
+            pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", [], piece))
+        pieces[-1] = msgspec.structs.replace(pieces[-1], last=True)
+        hand.pieces = [*pieces]
+        self._say(hand, 0)
+
+    def _say(self, hand: DepartingSession, place: int) -> None:
+        hand.place = place
+        hand.asked_ms = self._shared.now_ms
+        if hand.receiver is not None and place < len(hand.pieces):
+            self._tell(hand.receiver, hand.pieces[place])
+
+    def _give_up(self, hand: DepartingSession) -> None:
+        """Give up the attempt with this new home; the next `_bring` chooses another one."""
+        self._next += 1
+        hand.handover = self._next
+        hand.receiver = None
+
+    def _tell(self, slot: int, content: BringSession | HandSession | KeepSession) -> None:
+        if not self._shared.recovering and self._shared.view is not None:
+            self._shared.relay(Relay(self._shared.slot, [slot], content))
+
+    def received(self, sender: int, answer: AboutHandover) -> None:
+        """Take the new home's answer; one to a former attempt is told to forget the session."""
+        hand = self._hands.get(answer.client_id)
+        if hand is None or hand.handover != answer.handover:
+            if answer.word in ("held", "refused") and not (hand is not None and self._freezes):
+                self._tell(sender, KeepSession(answer.handover, answer.client_id))
+            return
+        if sender != hand.receiver:
+            return
+        match answer.word:
+            case "next" if answer.place != hand.place:
+                self._say(hand, answer.place)  # or, after a crash of the other one, back to the first
+            case "held" if not hand.held:
+                hand.held = True
+                if self.frozen:
+                    self._hand(hand)
+            case "refused" if not self._freezes:
+                self._tell_to_keep(hand)
+                hand.refused.add(sender)
+                self._give_up(hand)
+                self._bring(hand)
+            case "unknown" if self.frozen and hand.held:
+                self._bring(hand)
+            case "taken":
+                self._end(hand.session)
+            case _:
+                pass
+
+    # The cut -----------------------------------------------------------------------------------------------------
+
+    def view_change(self) -> None:
+        """Take note that a view change begins."""
+        self._flushes = self.all_held
+
+    def void(self) -> None:
+        """Take note that a recovery has cut off the view change."""
+        self._flushes = False
+
+    def flushed(self) -> None:
+        """Freeze the sessions, if the view change that has ended began after all of them were held."""
+        if not self._flushes or not self.all_held:
+            return
+        self._flushes = False
+        self._freezes = True
+        for hand in self._hands.values():
+            assert hand.session.durable is not None, "not durable"
+            assert hand.receiver is not None, "held by nobody"
+            hand.session.durable.freeze(hand.receiver)
+        self._journal.then(self._freeze)
+
+    def _freeze(self) -> None:
+        """Send the clients away and hand the sessions over, now that freezing them is on disk."""
+        self.frozen = bool(self._hands)
+        self._marks = self._shared.watermarks.copy()
+        for hand in list(self._hands.values()):
+            session = hand.session
+            assert session.durable is not None, "not durable"
+            session.durable.frozen = True
+            if session.connection is not None:
+                address = next((one for one in self._addresses if one), "")
+                code = "redirect" if address else "unavailable"
+                bye = Bye(code, "the durable session moves to another connection point", address)
+                self._connections.refuse(self._shared.connections[session.connection], bye)
+            self._hand(hand)
+
+    # Time --------------------------------------------------------------------------------------------------------
+
+    def tick(self, now_ms: int) -> None:
+        """Send again what is not answered."""
+        if self._shared.recovering or self._shared.view is None:
+            return
+        for hand in list(self._hands.values()):
+            if now_ms - hand.asked_ms < ASK_AGAIN_MS:
+                continue
+            if not self._freezes and hand.receiver not in (None, *self._shared.view.connection_points):
+                self._give_up(hand)  # it was about to leave, has, and its refusal was lost
+            if not hand.pieces or (self.frozen and not hand.held) or hand.receiver is None:
+                self._bring(hand)
+            elif not hand.held or self.frozen:
+                self._say(hand, hand.place)

@@ -1,0 +1,1 @@
+"""MQTT clients of a connection point. The protocol itself is in `cluster/mqtt/`."""

@@ -1,0 +1,97 @@
+"""Publishes in the name of a client, without its connection: a will, or a message of an earlier connection.
+
+Each such publication gets a session of its own, which has no connection and lasts until it is acknowledged.
+So permissions, replacing keys and recoveries treat it like any other.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
+from cluster.connection_point.records import ClientPublications, Session
+from cluster.connection_point.shared import Shared
+from cluster.messages import ACCESS_POINT, Peer, client_key
+from cluster.users.permission import Permission
+from cluster.view.routing import access_point_of
+from cluster.wire import columns
+from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
+from cluster.wire.mqtt_state import DetachedPublication
+
+
+class DetachedPublishers:
+    """The publications that wait for the end of a recovery, and those that wait for their acknowledgement."""
+
+    def __init__(self, shared: Shared, sessions: Sessions, intake: PublicationIntake) -> None:
+        self._shared = shared
+        self._sessions = sessions
+        self._intake = intake
+        self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
+        self.underway: list[tuple[Session, Callable[[], None] | None]] = []
+
+    def publish(
+        self,
+        client: Session,
+        permission: Permission,
+        publication: DetachedPublication,
+        done: Callable[[], None] | None = None,
+    ) -> None:
+        """Publish in the name of a session's client. done: called when the publication is acknowledged."""
+        assert self._shared.view is not None, "a publication before a view"
+        number = self._sessions.number()
+        key = client_key(self._shared.slot, number)
+        session = Session(
+            None,
+            client.client_id,
+            key,
+            publication.instance,
+            Peer(ACCESS_POINT, access_point_of(self._shared.view, client.key)),
+            self._sessions.outbox(1),
+            permission=permission,
+            publications=ClientPublications(key, is_mqtt=True, told_window=1),
+        )
+        self._intake.begin(number, session)
+        self._waiting.append((session, publication, done))
+        if not self._shared.recovering:
+            self._send_waiting()
+
+    def check(self, client: Session, publication: DetachedPublication) -> None:
+        """Raise NotPermittedError if a connected client may not publish this."""
+        self._intake.published(client, publication.payload)
+
+    def _send_waiting(self) -> None:
+        while self._waiting:
+            session, publication, done = self._waiting.popleft()
+            valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
+            if key and not valid_ms:
+                self._intake.unpublish_key(session, NO_CONNECTION, 0, key)
+            lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
+            frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
+            self._intake.publish(session, frame, self._shared.time_us)
+            self.underway.append((session, done))
+
+    def resume(self) -> None:
+        """Send what is not acknowledged and what has waited, as a recovery has ended."""
+        view = self._shared.view
+        assert view is not None, "a recovery without a view"
+        underway = [session for session, _ in self.underway]
+        for session in (*underway, *(session for session, _, _ in self._waiting)):
+            # By the same access point as the client's own publications, which must not overtake it.
+            client = self._shared.by_client_id.get(session.client_id, session)
+            session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
+        self._intake.send_unacknowledged(underway)
+        self._send_waiting()
+
+    def end_acknowledged(self) -> None:
+        """End the sessions whose publications are acknowledged."""
+        underway, self.underway = self.underway, []
+        for session, done in underway:
+            if session.publications.unacknowledged:
+                self.underway.append((session, done))
+                continue
+            self._intake.forget(session)
+            self._intake.end(session)
+            if done is not None:
+                done()

@@ -1,0 +1,421 @@
+"""From Publish to Acknowledged: takes a client's publications and sends them to its access point, in their order.
+
+They are forwarded without being decoded (`forwarder.py`), kept until they are acknowledged, and sent again after a
+recovery. A client's window bounds what is kept for it, the pool what is kept for all clients. What was published with
+`valid_for` is acknowledged when it is matched and on disk.
+
+Some acknowledgements only free memory and credit, and no program waits for them: those of publications with
+`ack="none"` that are not valid for a while and not rejected. They are put off until the next tick (50 ms) and told in
+one frame, as long as the client has half of its window left and any frame would still fit. So at 1,000 publications a
+second 20 frames are enough. If the connection breaks off before, the client sends these publications again, and they
+are left out as doubles; if it ends with Bye, the client is told first.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import insort
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.publishing.books import Books
+from cluster.connection_point.publishing.forwarder import Forwarder
+from cluster.connection_point.publishing.publish_permissions import RefusedPublications
+from cluster.connection_point.publishing.publisher_credit import PublisherCredit
+from cluster.connection_point.records import ClientPublications, Refusal, Session
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.valid.replacing import Permits
+from cluster.connection_point.valid.validity import Validity
+from cluster.messages import Acknowledge, Peer, Run
+from cluster.messages.ids import SESSION_MASK
+from cluster.mqtt.payloads import PayloadReader
+from cluster.wire import columns, frames
+from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
+from cluster.wire.results import KEY_PREFIX
+
+NO_CONNECTION = 1 << 62
+"""A number that no connection has, for a request whose answer goes to nobody."""
+TOLD_EVERY = 64
+"""A client that asks for credit is told unasked after so many publications, each client at another one: else devices
+that began together would all ask in the same second."""
+_ACCEPTED = (1, 0, 0), (0, 0, 0)
+"""The outcomes of a single publication that is neither rejected nor a double."""
+
+_length = struct.Struct("<I").pack
+
+
+class PublicationIntake:
+    """Takes publications, passes them on, and acknowledges them.
+
+    credit:     how much each client may publish.
+    books:      what became of publications.
+    _untold:    by key, the sessions that will be told of acknowledgements with the next tick.
+    _durable:   durable sessions, by the number that their present connection publishes under.
+    """
+
+    def __init__(
+        self, shared: Shared, journal: Journal, validity: Validity, forwarder: Forwarder, payloads: PayloadReader
+    ) -> None:
+        self._payloads = payloads
+        self._shared = shared
+        self._forwarder = forwarder
+        self._journal = journal
+        # The last portion, and the last claim for a replacing key, for which an acknowledgement waits, or has waited.
+        self._settled_in = self._claimed_in = 0
+        self._validity = validity
+        self.credit = PublisherCredit(shared)
+        self.books = Books(shared.counters)
+        self._untold: dict[int, Session] = {}
+        self._durable: dict[int, Session] = {}
+
+    def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
+        """Check publications and take them. Raises Refusal."""
+        shared = self._shared
+        count = len(frame.lengths) // 4
+        size = len(frame.payload)
+        if len(frame.lengths) % 4 or count == 0:
+            raise Refusal("malformed", "Publish.lengths is not a column of uint32, or empty")
+        if count > shared.limits.publications_per_frame:
+            raise Refusal(
+                "too_large",
+                f"{count} publications in a frame, the limit is {shared.limits.publications_per_frame}",
+            )
+        if sum(columns.unpack(columns.UINT32, frame.lengths)) != size:
+            raise Refusal("malformed", "Publish.lengths and Publish.payload do not fit")
+        stored = frame.acknowledge == frames.ACKNOWLEDGE_STORED
+        if not stored and frame.acknowledge not in (frames.ACKNOWLEDGE_NONE, frames.ACKNOWLEDGE_MATCHED):
+            raise Refusal("malformed", f"acknowledge level {frame.acknowledge}")
+        if stored and not shared.stores:
+            raise Refusal("malformed", "acknowledge level stored: this cluster has no matched output (output.path)")
+        if not 0 <= frame.time_us < 1 << 62:
+            raise Refusal("malformed", f"published at {frame.time_us} us")
+        if not 0 <= frame.valid_for_ms <= UNTIL_UNPUBLISHED:
+            raise Refusal("malformed", f"publications valid for {frame.valid_for_ms} ms")
+        if frame.keys:
+            if len(frame.keys) != count or not frame.valid_for_ms:
+                raise Refusal("malformed", "Publish.keys does not fit the publications, or they are not valid")
+            if any(len(key.encode()) > KEY_BYTES for key in frame.keys):
+                raise Refusal("too_large", f"a replacing key of more than {KEY_BYTES} bytes")
+            if not session.is_condition and any(key.startswith(KEY_PREFIX) for key in frame.keys):
+                raise Refusal("malformed", "a replacing key that belongs to a condition")
+        self.take(session, frame, now_us)
+
+    def take(self, session: Session, frame: frames.Publish, now_us: int) -> None:
+        """Take the publications of a well-formed frame. Raises Refusal for a wrong sequence, or without credit."""
+        shared, publications = self._shared, session.publications
+        count, size = len(frame.lengths) // 4, len(frame.payload)
+        if publications.next_sequence is None:
+            if not 1 <= frame.first_sequence < 1 << 62:
+                raise Refusal("malformed", f"a first sequence of {frame.first_sequence}")
+            publications.next_sequence = frame.first_sequence
+            publications.acknowledged = publications.settled = publications.told = frame.first_sequence - 1
+            publications.awaited = 0
+            self.credit.first(session, frame.first_sequence)
+        if frame.first_sequence != publications.next_sequence:
+            raise Refusal("malformed", f"sequence {frame.first_sequence} where {publications.next_sequence} was due")
+        last = frame.first_sequence + count - 1
+        self.credit.take(session, last, count, size)
+        publications.next_sequence = last + 1
+        if frame.acknowledge != frames.ACKNOWLEDGE_NONE or frame.valid_for_ms:
+            publications.awaited = last
+        # What the client sends again are at most as many as its window holds.
+        run = Run(
+            session.client_id,
+            session.instance,
+            publications.key,
+            frame.first_sequence,
+            count,
+            now_us,
+            frame.acknowledge == frames.ACKNOWLEDGE_STORED,
+            frame.time_us,
+            max(publications.settled, last - shared.flow.publish_window),
+        )
+        lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
+        if not permission.unrestricted_publish:
+            published = partial(self.published, session)
+            lengths, payload, refused = publications.refused.judge(published, frame.first_sequence, lengths, payload)
+            keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
+            shared.counters["refused_publish"] += refused
+        taken = (run, lengths, payload)
+        publications.unacknowledged.append(taken)
+        publications.sizes.append(size)
+        shared.recent.taken(session.client_id, frame.first_sequence, last, now_us)
+        shared.counters["accepted"] += count
+        session.traffic.published += count
+        if frame.valid_for_ms:
+            publications.kept_any = True
+            payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
+            origin = session.client_id, session.instance, frame.first_sequence
+            not_kept = self._validity.keep(
+                *origin,
+                now_us,
+                payloads,
+                frame.valid_for_ms,
+                keys,
+                _permits(session),
+                partial(_deny, session, session.instance),
+                permission.limits.valid_publications,
+            )
+            publications.not_kept += not_kept
+            shared.counters["refused_valid"] += len(not_kept) if permission.user else 0
+            if frame.keys:
+                publications.claimed_in = self._claimed_in = self._validity.replacing.last
+        self._forwarder.publish(session.access_point, taken)
+
+    def published(self, session: Session, publication: bytes) -> bytes:
+        """Return a client's publication as subscribers get it. Raises NotPermittedError."""
+        return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
+
+    def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
+        """Withdraw what is valid under a client's replacing key, if its user may; the answer goes to `connection`."""
+        permits = _permits(session)
+        used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
+        if used != key:
+            # The user may have published under the plain key while it had another role.
+            self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
+        self._validity.unpublish_key(connection, request, used, permits)
+
+    def take_reading(self, session: Session, sequence: int, data: bytes, is_awaited: bool, now_us: int) -> bool:
+        """Do what `take` does with a device's single publication, in half the time; return False if it needs `take`."""
+        own = session.publications
+        if own.unacknowledged or sequence != own.next_sequence or sequence > own.credit_upto:
+            return False
+        if not session.permission.unrestricted_publish:
+            return False
+        shared = self._shared
+        own.flight_bytes = size = len(data)
+        self.credit.pool_bytes += size
+        if own.budget is not None:
+            own.budget.publish(1, size, shared.now_ms)
+        own.next_sequence = sequence + 1
+        if is_awaited:
+            own.awaited = sequence
+        can_wait = not is_awaited and sequence < own.credit_upto
+        run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, own.settled, can_wait)
+        taken = run, _length(size), data
+        own.unacknowledged.append(taken)
+        own.sizes.append(size)
+        shared.recent.taken(session.client_id, sequence, sequence, now_us)
+        shared.counters["accepted"] += 1
+        session.traffic.published += 1
+        self._forwarder.publish(session.access_point, taken)
+        return True
+
+    def acknowledge(self, message: Acknowledge) -> None:
+        """Take an exit point's acknowledgements; those of valid publications wait until these are on disk."""
+        for client, upto, found, outcome in self._acknowledge_readings(message):
+            session = self._publisher(client)
+            own = None if session is None else session.publications
+            rejected = found if own is None or not found else own.refused.told(found)
+            if own is not None and (not own.kept_any or upto <= own.acknowledged):
+                self._acknowledge(session, client, upto, rejected, outcome)
+                continue
+            saved = partial(self._acknowledge_saved, client, upto, rejected, outcome)
+            if session is None or own is None:
+                # Behind what has waited for the disk while the session was there.
+                self._validity.when(self._settled_in, self._claimed_in, saved)
+                continue
+            portion = self._validity.settle(
+                session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
+            )
+            # In order: this one waits for those before it, even if it has nothing to wait for itself.
+            own.settled_in = max(own.settled_in, portion)
+            self._settled_in = max(self._settled_in, portion)
+            self._validity.when(own.settled_in, own.claimed_in, saved)
+
+    def _acknowledge_readings(
+        self, message: Acknowledge
+    ) -> Iterator[tuple[int, int, list[tuple[int, str]], tuple[int, int, int]]]:
+        """Do what `_acknowledge` does for devices whose only publication underway was accepted, in a third of the time.
+
+        Yields each other acknowledgement with its outcome.
+        """
+        sessions, best = self._shared.sessions, self.credit.best
+        count = matched = freed = 0
+        for (client, upto, rejected), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
+            session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
+            if (
+                session is None
+                or not (own := session.publications).asks_for_credit
+                or own.key != client
+                or own.acknowledged != upto - 1
+                or own.next_sequence != upto + 1
+                or own.kept_any
+                or own.standing != best
+                or rejected
+                or outcome not in _ACCEPTED
+            ):
+                yield client, upto, rejected, outcome
+                continue
+            count += 1
+            matched += outcome[0]
+            own.acknowledged = upto
+            own.unacknowledged.pop()
+            size = own.sizes.pop()
+            freed += size
+            own.untold_bytes += size
+            own.flight_bytes = 0
+            if own.awaited > own.told or not (upto + client) % TOLD_EVERY:
+                self._tell(session, [], [])
+        if count:
+            self._shared.counters["acknowledged"] += count
+            self.books.enter(count, (matched, 0, 0))
+            self.credit.pool_bytes -= freed
+
+    def _publisher(self, client: int) -> Session | None:
+        number = client & SESSION_MASK
+        session = self._shared.sessions.get(number) or self._durable.get(number)
+        return session if session is not None and session.publications.key == client else None
+
+    def _acknowledge_saved(
+        self, client: int, upto: int, rejected: list[tuple[int, str]], outcome: tuple[int, int, int]
+    ) -> None:
+        """Acknowledge publications, now that the valid ones among them are on disk."""
+        self._acknowledge(self._publisher(client), client, upto, rejected, outcome)
+
+    def _acknowledge(
+        self,
+        session: Session | None,
+        client: int,
+        upto: int,
+        rejected: list[tuple[int, str]],
+        outcome: tuple[int, int, int],
+    ) -> None:
+        if session is None:
+            self.books.enter_orphans(client, upto, outcome)
+            return  # gone meanwhile
+        publications = session.publications
+        assert publications.next_sequence is not None, f"{session.client_id}: acknowledged, never published"
+        assert upto < publications.next_sequence, f"{session.client_id}: acknowledged {upto}"
+        if upto <= publications.acknowledged:
+            return  # again, or late, after a recovery
+        before = publications.acknowledged
+        self._shared.counters["acknowledged"] += upto - before
+        self.books.enter(upto - before, outcome)
+        if rejected:
+            self._shared.counters["rejected"] += len(rejected)
+            self._shared.recent.rejected(session.client_id, rejected)
+        not_kept: list[tuple[int, str]] = []
+        if publications.not_kept:
+            not_kept = [one for one in publications.not_kept if one[0] <= upto]
+            del publications.not_kept[: len(not_kept)]
+        self.credit.acknowledged(session, upto - before, outcome[1])
+        publications.refused.forget(upto)
+        publications.acknowledged = upto
+        self._free(publications)
+        if rejected or not_kept or publications.awaited > publications.told:
+            self._tell(session, rejected, not_kept)
+        elif publications.asks_for_credit:
+            if (upto + client) % TOLD_EVERY == 0:
+                self._tell(session, [], [])
+        elif self.credit.lasts(session):
+            self._untold[session.key] = session
+        else:
+            self._tell(session, [], [])
+
+    def _free(self, publications: ClientPublications) -> None:
+        """Stop keeping the frames that are acknowledged."""
+        done = size = 0
+        for run, _, _ in publications.unacknowledged:
+            if run.first_sequence + run.count - 1 > publications.acknowledged:
+                break
+            size += publications.sizes[done]
+            done += 1
+        del publications.unacknowledged[:done], publications.sizes[:done]
+        publications.flight_bytes -= size
+        publications.untold_bytes += size
+        self.credit.pool_bytes -= size
+
+    def _tell(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
+        publications = session.publications
+        self._untold.pop(session.key, None)
+        publications.told = publications.acknowledged
+        publications.untold_bytes = 0
+        window, window_bytes = self.credit.renew(session)
+        self._shared.write(session, frames.Acknowledged(publications.told, window, window_bytes, rejected, not_kept))
+
+    def tell(self, session: Session) -> None:
+        """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
+        own = session.publications
+        asks, own.asks_for_credit = own.asks_for_credit, False
+        if session.key in self._untold or (asks and own.told < own.acknowledged):
+            self._tell(session, [], [])
+
+    def tick(self, former_ms: int) -> None:
+        """Tell all clients of acknowledgements that were put off, and of credit that has come back with time.
+
+        former_ms: the time of the tick before.
+        """
+        for session in [*self._untold.values(), *self.credit.due(self._shared.now_ms - former_ms if former_ms else 0)]:
+            self._tell(session, [], [])
+
+    # Sessions -----------------------------------------------------------------------------------------------------
+
+    def knows(self, number: int) -> bool:
+        """Tell whether a durable session publishes under this number."""
+        return number in self._durable
+
+    def begin(self, number: int, session: Session) -> None:
+        """Take note of the number that a durable session's new connection publishes under."""
+        self._durable[number] = session
+
+    def forget(self, session: Session) -> None:
+        """Take note that a session's connection has ended; its acknowledgements are told to nobody any more."""
+        self._untold.pop(session.key, None)
+        self.books.gone(session, recovering=self._shared.recovering)
+        self.credit.forget(session)
+
+    def end(self, session: Session) -> None:
+        """Forget what a durable session's last connection has published; the next one has another number."""
+        publications = session.publications
+        del self._durable[publications.key & SESSION_MASK]
+        self._untold.pop(session.key, None)
+        publications.next_sequence = None
+        publications.asks_for_credit = False
+        publications.unacknowledged.clear()
+        publications.sizes.clear()
+        publications.refused = RefusedPublications()
+        # The next connection may be sent credit before it has published, and that frame acknowledges these numbers.
+        publications.acknowledged = publications.settled = publications.awaited = 0
+        publications.not_kept.clear()
+        publications.flight_bytes = publications.untold_bytes = 0
+        publications.told = publications.told_window = publications.told_window_bytes = publications.credit_upto = 0
+
+    # Recovery -----------------------------------------------------------------------------------------------------
+
+    def void(self) -> None:
+        """Take note that a recovery begins."""
+        self.books.void()
+
+    def send_again(self) -> None:
+        """Send all publications that are not acknowledged again, after a recovery."""
+        self.send_unacknowledged(self._shared.sessions.values())
+
+    def send_unacknowledged(self, sessions: Iterable[Session]) -> None:
+        """Send again what these sessions have published and is not acknowledged."""
+        counts: dict[Peer, int] = {}
+        for session in sessions:
+            access_point = session.access_point
+            for taken in session.publications.unacknowledged:
+                self._forwarder.publish(access_point, taken)
+                counts[access_point] = counts.get(access_point, 0) + taken[0].count
+                self._shared.counters["sent_again"] += taken[0].count
+                if counts[access_point] >= self._shared.flow.batch_publications:
+                    counts[access_point] = 0
+                    self._forwarder.send(access_point)
+
+
+def _permits(session: Session) -> Permits | None:
+    """Return which valid publications a client may replace: its own, whatever its role was then, and those that it
+    could have published. None for all."""
+    client_id, permission = session.client_id, session.permission
+    if permission.unrestricted_publish:
+        return None
+    return lambda holder: holder.publisher == client_id or permission.may_replace(holder.payload)
+
+
+def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
+    """Record that a publication may not replace a valid one, unless another instance has the session by now."""
+    if session.instance == instance:
+        insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

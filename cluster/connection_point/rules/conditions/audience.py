@@ -1,0 +1,103 @@
+"""Decides which subscriptions get a result of a condition that the matchers have found for them.
+
+A result often repeats a reading's attributes. If every matching subscription got it, defining a condition would double
+the readings of other subscribers, and a condition would take its own results. So a result goes only to:
+
+* a subscription that it matches by an alternative of the filter that names the attribute `condition`, if the user may
+  receive it (`Permission.admits`);
+* the subscriptions of its shared rule;
+* a condition that is defined with `of`. That one gets nothing else, whatever attributes clients publish.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from cluster.conditions.asking import accepted_tree, asks_for
+from cluster.conditions.runner import OF_RESULTS
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.records import Session
+from cluster.language import decode_normal
+from cluster.language.holds import normal_matches
+from cluster.language.normal import NormalForm, conjunctions_naming
+from cluster.language.tree import Tree
+from cluster.messages import ValidPublication
+from cluster.wire import columns
+from cluster.wire.columns import UINT32
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+_NAME_BYTES = NAME_ATTRIBUTE.encode()
+
+
+def has_results(runs: list[tuple[str, int, int]]) -> bool:
+    """Tell whether a condition has published any of these runs."""
+    for run in runs:  # noqa: SIM110  on every delivery's way, where `any` takes twice as long
+        if run[0].startswith(PUBLISHER_PREFIX):
+            return True
+    return False
+
+
+def takes_results_only(session: Session) -> bool:
+    """Tell whether this is the session of a condition that is defined with `of`."""
+    return session.is_condition and OF_RESULTS in session.subscriptions.held
+
+
+def addressed(session: Session, chunk: Chunk) -> Chunk:
+    """Return the chunk without the hits that are not meant for the session."""
+    if not has_results(chunk.runs) and not takes_results_only(session):
+        return chunk
+    numbers = iter(columns.unpack(UINT32, chunk.numbers))
+    kept = [
+        _is_for(session, next(numbers), chunk.runs[run][0], payload)
+        for run, payload, matches in zip(
+            columns.unpack(UINT32, chunk.run),
+            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
+            columns.unpack(UINT32, chunk.matches),
+            strict=True,
+        )
+        for _ in range(matches)
+    ]
+    return chunk if all(kept) else chunk.with_hits(np.array(kept))
+
+
+def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
+    """Return the valid publications without the results that are not meant for a subscription."""
+    return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
+
+
+def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bool:
+    is_result = publisher.startswith(PUBLISHER_PREFIX)
+    is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
+    if session.is_condition:
+        return is_result and not is_shared if number == OF_RESULTS else not is_result
+    if not is_result:
+        return True
+    held = session.subscriptions.held.get(number)
+    if held is None or held.normal_form is None or _NAME_BYTES not in held.normal_form:
+        return False
+    if session.permission.names_conditions and not is_shared:
+        # The normal form includes the permission, so it names the attribute even if the client's filter does not.
+        return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
+    asking, is_whole = _asking(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
+    return (is_whole or normal_matches(asking, _attributes(payload))) and session.permission.admits(payload)
+
+
+def _own_filter(session: Session, number: int) -> Tree:
+    """Return a subscription's filter without the permission, with the present values of its `$names`."""
+    filters = session.context_filters
+    if filters is not None and number in filters.by_number:
+        return filters.exact(number)
+    return accepted_tree(session.spelling(number))
+
+
+@lru_cache(maxsize=1024)
+def _asking(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
+    """Return the conjunctions of a normal form that name the attribute, and whether these are all."""
+    form = decode_normal(encoded)
+    asking = conjunctions_naming(form, attribute)
+    return asking, len(asking) == len(form)

@@ -1,0 +1,201 @@
+"""Checks what clients ask about conditions, passes it on to the coordinator, and gives them the answer.
+
+A subscription with a shared rule is a subscription to the results of a condition. Its Subscribe frame waits until the
+coordinator has that condition running, so that the rule takes all that is published after Done. The leases of such
+conditions are renewed from here for as long as any session has such a subscription, connected or not.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.conditions.definition import shared_definition, shared_name
+from cluster.config import Config
+from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.subscribing.filter_parsing import FilterParsing
+from cluster.connection_point.subscribing.filter_work import MERGE_US, FilterWork
+from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.errors import FilterError
+from cluster.folding.subscription import may_be_shared
+from cluster.messages import COORDINATOR_PEER, ConditionAnswer, ConditionRequest, Definition, Send
+from cluster.users.permission import Permission
+from cluster.wire import frames
+
+REQUEST_US: Final = 2000
+"""What a request counts as in its client's budget for filters: the coordinator's work is in it."""
+RENEWALS_PER_LEASE: Final = 4
+
+
+@dataclass(slots=True)
+class AskedCondition:
+    """The request of a connection that the coordinator is asked about.
+
+    request: the client's number of it. answer: to a Subscribe frame, until that is handled.
+    """
+
+    request: int
+    message: ConditionRequest
+    answer: ConditionAnswer | None = None
+
+
+class ConditionRequests:
+    """The requests that are underway, one for each connection at most.
+
+    _asked: by connection. _connections: by the number of the message.
+    _leased: by name, the shared rules that have subscribers here. _due_ms: when their leases are renewed next.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        config: Config,
+        filter_work: FilterWork,
+        filter_parsing: FilterParsing,
+        permissions: ReceivePermissions,
+    ) -> None:
+        self._shared = shared
+        self._filter_work = filter_work
+        self._filter_parsing = filter_parsing
+        self._permissions = permissions
+        self._limits = config.filter_limits
+        self._renew_ms = 1000 * config.folding.shared_lease_s // RENEWALS_PER_LEASE
+        self._due_ms = 0
+        self._leased: dict[str, Definition] = {}
+        self._asked: dict[int, AskedCondition] = {}
+        self._connections: dict[int, int] = {}
+        self._last_number = 0
+
+    # Named conditions --------------------------------------------------------------------------------------------
+
+    def must_wait(self, connection: Connection, frame: frames.Define) -> bool:
+        """Tell whether a request has to wait: for the answer to the last one, for the budget, or for the worker."""
+        if connection.number in self._asked or self._filter_work.must_wait(connection, frame.filter):
+            return True
+        session, parsing = connection.session, self._filter_parsing
+        return session is not None and parsing.must_wait(session, parsing.definition(session, frame), frame.filter)
+
+    def define(self, connection: Connection, session: Session, frame: frames.Define) -> None:
+        """Check a request and pass it on, or refuse it."""
+        merges, error, definition = self._filter_parsing.definition(session, frame).take()
+        self._filter_parsing.forget(connection.number)
+        if error is not None:
+            position = error.position if isinstance(error, FilterError) else None
+            self._shared.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))
+        else:
+            self._ask(connection, frame.request, ConditionRequest(0, frame.action, _of(definition, session.permission)))
+        cost = MERGE_US * merges
+        connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)
+        self._filter_work.spend(connection, REQUEST_US + cost)
+
+    # Shared rules ------------------------------------------------------------------------------------------------
+
+    def awaits_shared(self, connection: Connection, session: Session, frame: frames.Subscribe) -> bool:
+        """Tell whether a subscription has to wait, as its rule is shared and not known to run; ask for that."""
+        if not may_be_shared(frame.filter) or not session.knows_shared_rules:
+            return False
+        asked = self._asked.get(connection.number)
+        if asked is not None and asked.answer is None:
+            return True
+        if asked is not None and asked.message.definition.receives == session.permission.receives:
+            return False
+        self.forget(connection)
+        definition = self._filter_parsing.subscription(session, frame.filter).peek().shared
+        if definition is not None:
+            self._ask(connection, frame.request, ConditionRequest(0, "define", _of(definition, session.permission)))
+            self._filter_work.spend(connection, REQUEST_US)
+        return definition is not None
+
+    def refuses_shared(self, connection: Connection, session: Session) -> bool:
+        """Refuse the subscription that has waited if its shared rule cannot run; tell whether that is so."""
+        asked = self._asked.get(connection.number)
+        if asked is None or asked.answer is None:
+            return False
+        self.forget(connection)
+        if asked.answer.code:
+            self._shared.write(session, _frame(asked.request, asked.answer))
+        else:
+            self._leased[asked.message.definition.name] = asked.message.definition
+        return bool(asked.answer.code)
+
+    def tick(self) -> None:
+        """Renew the leases when it is time, or when a subscriber has another permission."""
+        if self._shared.view is not None and (self._permissions.renewed_shared or self._shared.now_ms >= self._due_ms):
+            self._permissions.renewed_shared = False
+            self._due_ms = self._shared.now_ms + self._renew_ms
+            self._renew_leases()
+
+    def _renew_leases(self) -> None:
+        """Tell the coordinator all shared rules that have subscribers here; it starts those that do not run."""
+        known, self._leased = self._leased, {}
+        names: dict[str, None] = {}
+        for session in self._shared.sessions.values():
+            for number, held in session.subscriptions.held.items():
+                name = shared_name(held.normal_form)
+                if name and name not in self._leased:
+                    names[name] = None
+                    definition = known.get(name) or self._definition_of(session, number)
+                    if definition is not None and definition.name == name:
+                        self._leased[name] = _of(definition, session.permission)
+        for name in names:
+            request = ConditionRequest(0, "renew", self._leased.get(name, Definition(name)))
+            self._shared.out.append(Send(COORDINATOR_PEER, request))
+
+    def _definition_of(self, session: Session, number: int) -> Definition | None:
+        try:
+            return shared_definition(session.spelling(number), session.permission.receives, self._limits)
+        except FilterError:
+            return None
+
+    # The coordinator ---------------------------------------------------------------------------------------------
+
+    def _ask(self, connection: Connection, request: int, message: ConditionRequest) -> None:
+        self._last_number += 1
+        message = replace(message, number=self._last_number)
+        self._asked[connection.number] = AskedCondition(request, message)
+        self._connections[message.number] = connection.number
+        self._shared.out.append(Send(COORDINATOR_PEER, message))
+
+    def ask_again(self) -> None:
+        """Repeat what is not answered, and the leases, as the coordinator may be a new process."""
+        self._shared.out += [Send(COORDINATOR_PEER, one.message) for one in self._asked.values() if one.answer is None]
+        self._due_ms = 0
+
+    def answered(self, answer: ConditionAnswer) -> None:
+        """Take the coordinator's answer."""
+        number = self._connections.get(answer.number)
+        if number is None:
+            return
+        asked, connection = self._asked[number], self._shared.connections[number]
+        if asked.message.definition.kind == "shared":
+            asked.answer = answer
+            return
+        self.forget(connection)
+        assert connection.session is not None, "a request before the login"
+        self._shared.write(connection.session, _frame(asked.request, answer))
+
+    def forget(self, connection: Connection) -> None:
+        """Forget the request of a connection, if it has one."""
+        asked = self._asked.pop(connection.number, None)
+        if asked is not None:
+            del self._connections[asked.message.number]
+
+
+def _of(definition: Definition, permission: Permission) -> Definition:
+    """Return the definition with the user who asks for it."""
+    return replace(definition, user=permission.user, role=permission.role)
+
+
+def _frame(request: int, answer: ConditionAnswer) -> frames.Defined | frames.Refused:
+    if answer.code:
+        return frames.Refused(request, answer.code, answer.reason, None, answer.limit)
+    return frames.Defined(
+        request,
+        [
+            frames.DefinedCondition(one.name, one.text, one.of, one.kind, one.user, one.state, one.reason)
+            for one in answer.definitions
+        ],
+    )

@@ -1,0 +1,122 @@
+"""Lets subscriptions with a rule go on from a state that is on disk, or that another connection point has handed over.
+
+During a move both connection points get the matches. The former one folds them; the new one only keeps them, in each
+subscription's backlog. When the state has come, the new one leaves out what the former one took, and folds the rest.
+
+A subscription whose state is missing or unreadable begins anew, and its client is told `restarted`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.connection_point.journal import Recovered
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.shared import Shared
+from cluster.errors import FilterError
+from cluster.folding.subscription import read_subscription
+from cluster.language.limits import WIDEST_LIMITS
+
+_moved = msgspec.msgpack.Decoder(dict[int, MovedFold]).decode
+
+
+def moved_folds(session: Session) -> bytes:
+    """Return the state of all rules of a session, for `FoldResumption.take_over`; empty if it has none."""
+    states = {number: folded.moved() for number, folded in session.folds.items() if not folded.awaits_state}
+    return msgspec.msgpack.encode(states) if states else b""
+
+
+class FoldResumption:
+    """Makes the folds of sessions that began in another process."""
+
+    def __init__(self, shared: Shared, folds: Folds) -> None:
+        self._shared = shared
+        self._folds = folds
+
+    def restore(self, recovered: Recovered) -> None:
+        """Make the folds of the durable sessions that an earlier incarnation has left on disk."""
+        self._folds.away_since_us = recovered.listening_us
+        for saved in recovered.sessions:
+            session = self._shared.sessions[saved.session]
+            assert session.durable is not None, "not durable"
+            # A release without durable rules leaves `receives` out, and has passed matches by the rows.
+            are_current = session.durable.receives is not None
+            for folded in self.open_held(session):
+                if folded.query is None:
+                    continue
+                try:
+                    self._folds.store.read(folded, saved.folds.get(folded.number, []) if are_current else [])
+                except (ValueError, msgspec.DecodeError):
+                    self._folds.restart(folded)
+                else:
+                    self._folds.schedule(folded)
+
+    def open_held(self, session: Session) -> list[FoldedSubscription]:
+        """Begin a fold for each rule of a durable session that comes from disk or is about to move here."""
+        durable = session.durable
+        assert durable is not None, "not durable"
+        for number, held in durable.subscriptions.items():
+            try:
+                filter, query = read_subscription(held.filter, WIDEST_LIMITS)
+            except FilterError as error:
+                folded = self._folds.begin(session, number, held.filter, None)
+                reason = f"this release cannot read the subscription: {error}"
+                folded.end({"code": "fold", "reason": reason, "limit": None})
+            else:
+                if query is not None and not query.shared:
+                    self._folds.begin(session, number, filter, query).awaits_state = durable.arriving is not None
+        return list(session.folds.values())
+
+    def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
+        """Go on with the rules that await their state.
+
+        encoded: from `moved_folds`. marks: the last publication of each publisher that this state has taken.
+        """
+        states = _moved(encoded) if encoded else {}
+        for folded in [one for one in session.folds.values() if one.awaits_state]:
+            self.resume(folded, states.get(folded.number), marks)
+        self._folds.see_permission(session)
+
+    def resume(
+        self,
+        folded: FoldedSubscription,
+        state: MovedFold | None,
+        marks: Sequences,
+        restarted: Callable[[FoldedSubscription], None] = lambda _: None,
+    ) -> None:
+        """Give a subscription its state, then the readings that came meanwhile and are not in it.
+
+        restarted: called before these readings, if the subscription has to begin anew.
+        """
+        session, backlog = folded.session, folded.backlog
+        came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
+        is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
+        folded.awaits_state = False
+        self._folds.store.erase(folded)
+        if folded.query is not None and (state is None or not _load(folded, state) or not is_whole):
+            folded = self._folds.restart(folded)
+            restarted(folded)
+        self._folds.store.changed(folded)
+        self._folds.schedule(folded)
+        initial, guard = session.subscriptions.initials.get(folded.number), session.guard
+        if initial is not None:
+            came = [one for one in came if initial.admits((one.publisher, one.instance), one.sequence)]
+        self._folds.take_all(folded, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)])
+
+
+def _load(folded: FoldedSubscription, state: MovedFold) -> bool:
+    """Put a subscription into a state; tell whether that is of the same rule and can be read."""
+    folded.resume(state.status)
+    for arrival in state.backlog:
+        folded.backlog.add(arrival)
+    try:
+        if folded.fold is not None:
+            folded.fold.restore(state.fold)
+    except (ValueError, msgspec.DecodeError):
+        return False
+    return True

@@ -1,0 +1,427 @@
+"""The subscriptions with a rule: what matches them goes through a fold (`cluster/folding/`), and only what that tells
+goes into the client's queue.
+
+It is the last step before the queue: doubles are out by then, or a fold would count them twice after a recovery. What
+a fold tells is queued like any notification: it has credit and a policy, and if there is no room, it holds up the
+publisher whose reading has made it.
+
+The clock of all folds is `folding.grace_ms` behind the time of day, so that what is underway still counts. It stands
+still while matches can't come: during a recovery, and as long after it. For a client whose queue is full nothing
+becomes due: what it is told comes late, with its true time, and does not pile up.
+
+The folds of a durable session are on disk as well (`fold_store.py`), and go on after a crash or a move
+(`fold_resumption.py`). Those of other sessions move with their client (`fold_moves.py`), and end with a connection that
+is lost: a client that opens a subscription again says so, and is told "restarted" first. So it is when the permission
+of its user changes, as a fold holds readings that the user may not receive any more. Plain subscriptions pay a look at
+an empty dict for each share of a frame.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from heapq import heapify, heappop, heappush
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from cluster.config import Config
+from cluster.connection_point.delivery.queue.chunk import Chunk, joined
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.fold_store import FoldStore
+from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.shared import Shared
+from cluster.errors import FilterError, RefusedError
+from cluster.folding.fold import Fold
+from cluster.folding.keys import key_values
+from cluster.folding.query import Query
+from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Told
+from cluster.messages import ValidPublication
+from cluster.messages.ids import SESSION_MASK
+from cluster.wire import columns
+from cluster.wire.columns import UINT32, UINT64
+from cluster.wire.frames import Done, Facts, Refused, TellAgain
+
+NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
+CLOCKS_US = 1_000_000
+"""So far ahead may the clock of another connection point be; what it has taken in later than that counts as now."""
+DUE_FEW = 64
+"""So many entries in the heap are never too many, however few folds there are."""
+REMEMBERED = 50_000
+"""Readings that the folds of all clients have taken last, for `kittiwake why`; about 150 bytes each."""
+ROW_US = 5
+"""What it costs to tell a row anew, about, in microseconds."""
+NO_ATTRIBUTES = msgspec.msgpack.encode({})
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any])
+
+
+class Folds:
+    """The folds of all clients of one connection point.
+
+    away_since_us: when an earlier incarnation last listened, until this one does; else 0.
+    _budgets:  by session, the room for rows and the room for backlogs.
+    _clock_us: up to where everything is dealt with. _stands_until_us: it goes on at this time of day.
+    _due:      (when, a number that rises, what), the earliest first.
+    """
+
+    def __init__(self, shared: Shared, config: Config, journal: Journal) -> None:
+        self._journal = journal
+        self.store = FoldStore(journal)
+        self.away_since_us = 0
+        self._shared = shared
+        settings = config.folding
+        self._grace_us = 1000 * (settings.grace_ms or max(2000, config.timing.role_lost_ms + 500))
+        self._limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
+        self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
+        self._budget = FoldBudget(settings.client_keys * 1000, settings.bytes)
+        self._backlog_budget = FoldBudget(1, settings.bytes)
+        self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
+        self._clock_us = 0
+        self._stands_until_us = 0
+        self._due: list[tuple[int, int, FoldedSubscription]] = []
+        self._taken: Taken = deque(maxlen=REMEMBERED)
+        self._pushed = 0
+        self._count = 0
+
+    # Subscriptions ---------------------------------------------------------------------------------------------------
+
+    def check(self, session: Session, number: int) -> None:
+        """Raise FilterError if this subscription cannot have a rule."""
+        if not session.knows_folds:
+            raise FilterError("this client is too old for what stands behind 'then'")
+        budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
+        if number not in session.folds and not budget.has_room:
+            raise FilterError("what rules remember takes all the room there is for it", limit=self._client_bytes)
+
+    def open(
+        self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
+    ) -> None:
+        """Begin to fold a subscription, or go on: its state stays while its rule is the same.
+
+        filter: what stands before the rule.
+        again: it was open on an earlier connection, so its state begins anew, unless the client moves here.
+        valid: it is given what is valid first: `take_valid`.
+        """
+        former = session.folds.get(number)
+        if former is not None and former.fold is not None and former.query == query:
+            former.filter = filter
+            return
+        self.close(session, number)
+        if query is not None:
+            folded = self.begin(session, number, filter, query)
+            folded.awaits_valid = valid
+            if again and session.rules.coming is not None:
+                folded.awaits_state = True
+            elif again or former is not None:
+                self._tell_restarted(folded)
+
+    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription:
+        """Give a subscription an empty fold; none without a query."""
+        if session.connection is not None:
+            if self.away_since_us:
+                self._end_pause()  # before the new fold exists, as the pause does not concern it
+            self.store.listens(self._shared.time_us)
+        if session.key not in self._budgets:
+            self._budgets[session.key] = (
+                FoldBudget(self._client_keys, self._client_bytes, self._budget),
+                FoldBudget(1, self._client_bytes, self._backlog_budget),
+            )
+        if session.folded_under is None:
+            self._fold_under(session)
+        for_rows, for_backlog = self._budgets[session.key]
+        fold = None if query is None else Fold(query, self._shared.time_us, self._limits, for_rows, session.context)
+        folded = FoldedSubscription(session, number, filter, query, fold, Backlog(for_backlog), self._taken)
+        session.folds[number] = folded
+        self._count += 1
+        self.store.count += session.durable is not None
+        self.store.changed(folded)
+        self.schedule(folded)
+        return folded
+
+    def restart(self, former: FoldedSubscription) -> FoldedSubscription:
+        """Forget what a subscription remembers, tell the client so, and return what holds from here on."""
+        session = former.session
+        waiting = former.backlog.take()
+        self.close(session, former.number)
+        folded = self.begin(session, former.number, former.filter, former.query)
+        folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
+        if folded.awaits_state:
+            folded.backlog.dropped["", 0] = 1  # counts as a lost reading, so that the state is refused when it comes
+        else:
+            self._tell_restarted(folded)
+        self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
+        return folded
+
+    def _tell_restarted(self, folded: FoldedSubscription) -> None:
+        assert folded.fold is not None, "it has just begun"
+        folded.fold.told = 1
+        self._shared.counters["fold_restarts"] += 1
+        self._push(folded.session, folded.number, [Told("restarted", self._shared.time_us, number=1)])
+
+    def tell_failures(self, session: Session) -> None:
+        """Tell a client that resumes a durable session which rules have ended; it may be another program."""
+        for number, folded in session.folds.items():
+            if folded.failure is not None:
+                self._push(session, number, [Told("ended", self._shared.time_us, values=folded.failure)])
+
+    def tell_again(self, session: Session, frame: TellAgain) -> int:
+        """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
+        folded = session.folds.get(frame.number)
+        if folded is None or folded.fold is None:
+            reason = f"subscription {frame.number} has no rule of its own"
+            self._shared.write(session, Refused(frame.request, "no_rule", reason, None, None))
+            return ROW_US
+        if not session.has_room:
+            reason = "the client's queue is full: read what was told before"
+            self._shared.write(session, Refused(frame.request, "too_many", reason, None, None))
+            return ROW_US
+        self.store.changed(folded)
+        told = folded.fold.current()
+        if told:
+            self._push(session, frame.number, told, initial=True)
+        self._shared.write(session, Done(frame.request))
+        return ROW_US * (1 + len(folded.fold.rows))
+
+    def close(self, session: Session, number: int) -> None:
+        """Forget what a subscription remembers."""
+        folded = session.folds.pop(number, None)
+        if folded is not None:
+            self._count -= 1
+            self.store.count -= session.durable is not None
+            self.store.erase(folded)
+            folded.end()
+
+    def forget(self, session: Session) -> None:
+        """Forget everything of a session that has ended."""
+        for number in list(session.folds):
+            self.close(session, number)
+        self._budgets.pop(session.key, None)
+
+    def see_permission(self, session: Session) -> None:
+        """Restart the session's rules if its user may receive something else than when they made their state."""
+        durable = session.durable
+        if session.is_frozen or (durable is not None and durable.arriving is not None):
+            return  # its next connection point looks when it has the state
+        if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
+            return
+        self._fold_under(session)
+        for folded in list(session.folds.values()):
+            if folded.fold is not None:
+                self.restart(folded)
+
+    def _fold_under(self, session: Session) -> None:
+        """Note that the session's rules make their state under its present permission."""
+        if session.durable is None:
+            session.rules.receives = session.permission.receives
+        else:
+            session.durable.receives = session.permission.receives
+            self._journal.changed(session.durable)
+
+    def context_changed(self, session: Session) -> None:
+        """Take note that a value has changed which the session's rules read besides their readings."""
+        for folded in session.folds.values():
+            if folded.recorder is not None:
+                folded.recorder.drop_steps()
+                self.store.changed(folded)
+
+    # What comes ------------------------------------------------------------------------------------------------------
+
+    def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
+        """Fold what matches subscriptions with a rule; return the rest, and what the folds tell."""
+        folds = session.folds
+        numbers = columns.unpack(UINT32, chunk.numbers)
+        plain = [number not in folds for number in numbers]
+        if all(plain):
+            return chunk, None
+        told: list[Chunk] = []
+        first = at = 0
+        for run, sequence, length, matches in zip(
+            columns.unpack(UINT32, chunk.run),
+            columns.unpack(UINT64, chunk.sequence),
+            columns.unpack(UINT32, chunk.lengths),
+            columns.unpack(UINT32, chunk.matches),
+            strict=True,
+        ):
+            last, end = first + matches, at + length
+            payload = chunk.payload[at:end]
+            arrival: Arrival | None = None
+            for number in numbers[first:last]:
+                folded = folds.get(number)
+                if folded is None:
+                    continue
+                if arrival is None:
+                    publisher, instance, time_us = chunk.runs[run]
+                    arrival = Arrival(publisher, instance, sequence, time_us, payload)
+                    attributes = _attributes.decode(payload)
+                found = self._fold(folded, arrival, attributes)
+                if found:
+                    told.append(self._chunk(number, found))
+            first, at = last, end
+        rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
+        return rest, joined(told) if told else None
+
+    def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
+        """Fold what was valid when the subscription was opened, before everything that came since."""
+        folded = session.folds[number]
+        self.store.changed(folded)
+        told: list[Told] = []
+        for one in publications:
+            arrival = Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload)
+            told += self._take(folded, arrival, _attributes.decode(one.payload))
+        if told:
+            for each in told:
+                each.late = False  # it was in time, before there was a clock
+            self._push(session, number, told, initial=True)
+        if last:
+            folded.awaits_valid = False
+            self.take_all(folded, folded.backlog.take())
+
+    def take_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> None:
+        """Fold readings that have waited, and tell the client what follows from them."""
+        told = self._fold_all(folded, arrivals)
+        if told:
+            self._push(folded.session, folded.number, told)
+
+    def _fold_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> list[Told]:
+        return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
+
+    def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
+        """Fold a live reading, or keep it for later."""
+        rules = folded.session.rules
+        if folded.fold is None or rules.are_stopped:
+            return []
+        if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
+            return []
+        self.store.changed(folded)
+        if not (folded.awaits_valid or folded.awaits_state):
+            return self._take(folded, arrival, attributes)
+        backlog = folded.backlog
+        backlog.add(arrival)
+        if folded.awaits_state:
+            backlog.trim()  # the oldest ones are most likely in that state
+        elif len(backlog.readings) >= self._limits.parts or not backlog.has_room:
+            # What is valid comes too slowly, as the client does not read: the order is given up, and nothing is lost.
+            folded.awaits_valid = False
+            return self._fold_all(folded, backlog.take())
+        return []
+
+    def _take(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
+        fold = folded.fold
+        if fold is None:
+            return []
+        if self.away_since_us:
+            self._end_pause()
+        self._shared.counters["folded"] += 1
+        try:
+            found = fold.take(arrival, attributes, self._shared.time_us + CLOCKS_US)
+        except RefusedError as error:
+            folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
+            self.store.erase(folded)
+            self.store.changed(folded)
+            return [Told("ended", self._shared.time_us, number=fold.told + 1, values=folded.failure)]
+        folded.note(arrival, fold.last_key)
+        self.schedule(folded)
+        return found
+
+    # Time ------------------------------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """Let the clock go on, and tell clients what has become due."""
+        shared = self._shared
+        if shared.recovering or shared.view is None:
+            self._stands_until_us = shared.time_us + self._grace_us
+        elif self.away_since_us:
+            self._end_pause()
+        if not self.away_since_us:
+            self.store.listens(shared.time_us)
+        if shared.time_us < self._stands_until_us:
+            return
+        self._clock_us = max(self._clock_us, shared.time_us - self._grace_us)
+        seen = []
+        while self._due and self._due[0][0] <= self._clock_us:
+            due_us, _, folded = heappop(self._due)
+            if folded.fold is None or folded.due_us != due_us:
+                continue
+            folded.due_us = None
+            seen.append(folded)
+            if not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen) and folded.session.has_room:
+                self.store.changed(folded)
+                told = folded.fold.advance(self._clock_us)
+                if told:
+                    self._push(folded.session, folded.number, told)
+        for folded in seen:
+            self.schedule(folded)
+
+    def _end_pause(self) -> None:
+        """Take note that readings can come again, for the first time since an earlier incarnation has died."""
+        begin_us, self.away_since_us = self.away_since_us, 0
+        self.store.listens(self._shared.time_us)
+        self._stands_until_us = self._shared.time_us + self._grace_us
+        for session in self._shared.sessions.values():
+            for folded in session.folds.values():
+                if folded.fold is not None and folded.recorder is not None:
+                    folded.fold.pause(begin_us, self._shared.time_us)
+                    folded.recorder.drop_steps()
+                    self.store.changed(folded)
+
+    def schedule(self, folded: FoldedSubscription) -> None:
+        """Have `tick` look at a subscription when its fold is next due."""
+        if folded.fold is None:
+            return
+        due_us = folded.fold.due_us
+        if folded.due_us is None or due_us < folded.due_us:
+            folded.due_us = due_us
+            self._pushed += 1
+            heappush(self._due, (due_us, self._pushed, folded))
+            if len(self._due) > 4 * self._count + DUE_FEW:
+                # Most are of subscriptions that are closed, whose sessions must not be kept for that.
+                self._due = [one for one in self._due if one[2].fold is not None and one[2].due_us == one[0]]
+                heapify(self._due)
+
+    # What is told ----------------------------------------------------------------------------------------------------
+
+    def _push(self, session: Session, number: int, told: list[Told], *, initial: bool = False) -> None:
+        (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
+        self._shared.touched[session.key & SESSION_MASK] = session
+
+    def _chunk(self, number: int, told: list[Told], *, initial: bool = False) -> Chunk:
+        """Return what a fold tells as notifications."""
+        self._shared.counters["told"] += len(told)
+        runs: dict[tuple[str, int, int], int] = {}
+        run, sequences, payloads, facts = [], [], [], []
+        for one in told:
+            arrival = one.arrival
+            self._shared.counters["told_late"] += one.late
+            if arrival is None:
+                name = "", 0, one.at_us
+                sequences.append(0)
+                payloads.append(NO_ATTRIBUTES if one.values is None else msgspec.msgpack.encode(one.values))
+            else:
+                name = arrival.publisher, arrival.instance, arrival.time_us
+                sequences.append(arrival.sequence)
+                payloads.append(arrival.payload)
+            run.append(runs.setdefault(name, len(runs)))
+            key = None if one.key is None else list(key_values(one.key))
+            facts.append(Facts(one.number, one.what, key, one.at_us, one.since_us, one.rank, one.late, initial))
+        return Chunk(
+            list(runs),
+            columns.pack(UINT32, run),
+            columns.pack(UINT64, sequences),
+            columns.pack(UINT32, list(map(len, payloads))),
+            columns.pack(UINT32, [1] * len(told)),
+            columns.pack(UINT32, [number] * len(told)),
+            b"".join(payloads),
+            facts,
+        )
+
+    def gauges(self) -> dict[str, int]:
+        """Return how many folds there are, their rows, about how many bytes they take, and their clock's lag."""
+        behind_us = max(self._shared.time_us - self._clock_us, 0) if self._count and self._clock_us else 0
+        return {
+            "folds": self._count,
+            "fold_rows": self._budget.keys,
+            "fold_bytes": self._budget.size + self._backlog_budget.size,
+            "fold_behind_ms": behind_us // 1000,
+        }

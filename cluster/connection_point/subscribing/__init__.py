@@ -1,0 +1,1 @@
+"""The path of a subscription from its client to the matchers."""

@@ -1,0 +1,306 @@
+"""From Subscribe to Done: checks a filter, sends its normal form to the matchers, and answers when they confirm it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from cluster.connection_point.clients.refusal_log import RefusalLog
+from cluster.connection_point.delivery.shared_groups import split_policy
+from cluster.connection_point.durable import HeldSubscription
+from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.records import AskedSubscription, Refusal, Session
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.context.filters import ContextFilter
+from cluster.connection_point.subscribing.context.switching import ContextSwitching
+from cluster.connection_point.subscribing.filter_parsing import FilterParsing
+from cluster.connection_point.subscribing.filter_task import ParsedSubscription
+from cluster.connection_point.subscribing.filter_work import MERGE_US
+from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.connection_point.valid.initial import Initial
+from cluster.connection_point.valid.validity import Validity
+from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
+from cluster.folding.query import Query
+from cluster.language import decode_normal
+from cluster.language.normalise import Work
+from cluster.language.queue_policy import Policy, policy_of
+from cluster.messages import subscription_id
+from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.wire import columns, frames
+from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
+from cluster.wire.results import NAME_ATTRIBUTE
+
+DURABLE_POLICIES = ("block", "drop_oldest")
+"""The policies that a durable session may have; see `durable/`."""
+CHANGE_US = 20
+"""What a change costs, in microseconds; and one more for every two bytes of its filter, and for every ten bytes of the
+normal form."""
+CONDITION_US = 3
+"""What it costs to find out whether a role grants the results of one condition."""
+
+
+class _AcceptedSubscription(NamedTuple):
+    """A request that has passed all checks. policy: of its queue. stored_policy: as `split_policy` returns it."""
+
+    filter: str
+    rule: Query | None
+    normal_form: bytes
+    with_names: ContextFilter | None
+    policy: Policy
+    stored_policy: str
+
+
+class SubscriptionIntake:
+    """Opens and closes subscriptions."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        changes: Changes,
+        journal: Journal,
+        durable_sessions: DurableSessions,
+        receive_permissions: ReceivePermissions,
+        client_departure: ClientDeparture,
+        validity: Validity,
+        folds: Folds,
+        contexts: ContextSwitching,
+        filter_parsing: FilterParsing,
+    ) -> None:
+        self._shared = shared
+        self._filter_parsing = filter_parsing
+        self._log = RefusalLog(shared)
+        self._folds = folds
+        self._contexts = contexts
+        self._changes = changes
+        self._journal = journal
+        self._durable_sessions = durable_sessions
+        self._receive_permissions = receive_permissions
+        self._client_departure = client_departure
+        self._validity = validity
+
+    def must_wait(self, session: Session, frame: frames.Subscribe) -> bool:
+        """Tell whether the request has to wait for the worker that parses costly filters."""
+        parsing = self._filter_parsing
+        if not parsing.has_worker:
+            return False
+        job = parsing.subscription(session, frame.filter)
+        return parsing.must_wait(session, job, frame.filter) or self._contexts.must_wait(
+            session, frame.number, job.peek()
+        )
+
+    def subscribe(self, session: Session, frame: frames.Subscribe) -> int:
+        """Check the request and pass it on; return what it cost, in microseconds."""
+        if not 0 <= frame.number < 1 << SUBSCRIPTION_BITS:
+            raise Refusal("malformed", f"subscription number {frame.number}, allowed is below {1 << SUBSCRIPTION_BITS}")
+        cost = CHANGE_US + len(frame.filter) // 2
+        if self._counts_by_parity(session, frame.number):
+            cost += len(session.subscriptions.held) // 16
+        job = self._filter_parsing.subscription(session, frame.filter)
+        self._filter_parsing.forget(session.connection)
+        merges = Work.merges
+        try:
+            self._check_count(session, frame.number)
+            _check_initial(session, frame)
+            accepted = self._accept(session, frame, job.take())
+            self._check_quota(session, frame.number, len(accepted.normal_form))
+        except RefusedError as error:
+            self._refuse(session, frame.request, error)
+            return cost + MERGE_US * (Work.merges - merges)
+        except FilterError as error:
+            self._refuse(session, frame.request, error)
+            self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
+            return cost + MERGE_US * (Work.merges - merges)
+        self._open(session, frame, accepted)
+        if NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
+            cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
+        return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
+
+    def _warn_of_withheld_results(self, session: Session, number: int, normal_form: bytes) -> int:
+        """Explain why the role keeps results from a new filter, if it does; return the cost, in microseconds.
+
+        That is no refusal: the role or the condition may change, and readings may have an attribute `condition`.
+        """
+        conditions = self._shared.conditions
+        warning = session.permission.results.warning(decode_normal(normal_form), conditions)
+        if warning:
+            self._changes.underway[session.subscriptions.held[number].change].warning = warning
+            self._log.write(f"results withheld: client {session.client_id!r}", "", warning)
+        return len(normal_form) // 10 + CONDITION_US * len(conditions)
+
+    def _refuse(self, session: Session, request: int, error: RefusedError | FilterError) -> None:
+        position = error.position if isinstance(error, PolicyError | FilterError) else None
+        self._shared.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
+
+    def _limit(self, session: Session) -> int:
+        """Return how many subscriptions the session may have."""
+        limit, of_role = self._shared.limits.subscriptions, session.permission.limits.subscriptions
+        return limit if of_role is None else min(limit, of_role)
+
+    def _counts_by_parity(self, session: Session, number: int) -> bool:
+        """Tell whether this is a new subscription of an MQTT client that has reached the limit.
+
+        Its odd numbers only fetch what is retained (`cluster/mqtt/subscribing.py`), and have a limit of their own.
+        """
+        held = session.subscriptions.held
+        return number not in held and len(held) >= self._limit(session) and self._is_mqtt(session)
+
+    def _check_count(self, session: Session, number: int) -> None:
+        """Raise RefusedError if the subscription is one too many."""
+        held, limit = session.subscriptions.held, self._limit(session)
+        count = sum(one % 2 == number % 2 for one in held) if self._counts_by_parity(session, number) else len(held)
+        if number not in held and count >= limit:
+            self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
+            raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
+
+    def _check_quota(self, session: Session, number: int, size: int) -> None:
+        """Raise RefusedError if the user's filters have no space for a normal form of this size."""
+        held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
+        if reason := held.refusal({number: size}, limit):
+            self._shared.counters["refused_subscriptions"] += 1
+            raise RefusedError(reason, code="too_many", limit=limit)
+
+    def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
+        """Check policy, filter and rule against the session. Raises PolicyError or FilterError."""
+        limits = self._receive_permissions.limits
+        queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
+        policy = policy_of(queue_policy, limits)
+        if parsed.error is not None:
+            raise parsed.error
+        if parsed.shared is not None and not session.knows_shared_rules:
+            raise FilterError("this client is too old for shared rules")
+        if parsed.shared is not None and session.context_filter(frame.number) is not None:
+            raise FilterError("a subscription that has had $names cannot become shared: open a new one")
+        if parsed.rule is not None:
+            self._folds.check(session, frame.number)
+        with_names = self._contexts.read(session, frame.number, parsed)
+        normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
+        if session.durable is not None and queue_policy not in DURABLE_POLICIES:
+            raise PolicyError(f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}")
+        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy)
+
+    def _open(self, session: Session, frame: frames.Subscribe, accepted: _AcceptedSubscription) -> None:
+        """Open or update the subscription, and send it to the matchers."""
+        filter, rule, normal_form, with_names, policy, stored_policy = accepted
+        subscriptions = session.subscriptions
+        valid = asks_for_valid = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
+        if session.durable is not None:
+            session.durable.hold(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
+        if rule is not None or session.folds:
+            self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
+            if rule is not None and session.folds[frame.number].awaits_state:
+                valid = False  # it is in the state that is about to come
+        assert session.connection is not None, "nobody asks"
+        now_us = self._shared.connections[session.connection].now_us
+        subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
+        subscriptions.live = columns.mask_with(subscriptions.live, frame.number)
+        subscriptions.live[frame.number] = True
+        session.outbox.set_policy(frame.number, policy)
+        if valid and session.durable is not None:
+            session.durable.serve(frame.number, Initial(frame.number, normal_form))
+        elif valid:
+            initial = Initial(frame.number, normal_form)
+            subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
+        self._send_change(session, frame.request, frame.number, normal_form)
+        if with_names is not None:
+            # Also where a rule's state has brought the first valid publications.
+            self._contexts.open(session, frame.number, with_names, valid=asks_for_valid, again=frame.again)
+
+    def _is_mqtt(self, session: Session) -> bool:
+        return session.connection is not None and self._shared.connections[session.connection].is_mqtt
+
+    def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
+        """Close a subscription, and have the matchers remove it; if it is not open, answer at once."""
+        subscriptions = session.subscriptions
+        if frame.number not in subscriptions.held:
+            self._shared.write(session, frames.Done(frame.request))
+            return
+        subscriptions.asked.pop(frame.number, None)
+        initial = subscriptions.serving.get(frame.number)
+        if initial is not None:
+            self._validity.forget(session.key & SESSION_MASK, initial)
+            self._shared.touched[session.key & SESSION_MASK] = session
+        if session.durable is not None:
+            session.durable.close(frame.number)
+        elif initial is not None:
+            del subscriptions.serving[frame.number]
+        self._send_change(session, frame.request, frame.number, None)
+        del subscriptions.held[frame.number]  # last, as `Changes.note` reads the size of the filter from it
+
+    def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
+        closed = number if normal_form is None else None
+        subscription = subscription_id(session.key, number)
+        change = self._changes.note(session.key & SESSION_MASK, request, closed, subscription, normal_form)
+        if normal_form is not None:
+            self._shared.client_names.name(session.key, session.client_id)
+            session.subscriptions.held[number] = change
+        else:
+            session.subscriptions.closing[number] = change.change
+        asked = self._changes.underway[change.change]
+        assert session.connection is not None, "nobody asks"
+        asked.asked_us = self._shared.connections[session.connection].now_us
+        if session.durable is not None:
+            asked.connection, asked.portion = session.connection, self._journal.present
+        self._changes.send(session.access_point, [change])
+
+    def changed(self, numbers: list[int]) -> None:
+        """Tell the clients of changes that the matchers have confirmed."""
+        for change in self._changes.answered(numbers):
+            self._receive_permissions.answered(change.message.change)
+            session = self._shared.sessions.get(change.session)
+            if session is not None and session.durable is not None:
+                session.subscriptions.unanswered -= 1
+                self._durable_sessions.greet(session)
+            if session is None or change.request is None:
+                continue
+            self._shared.answered.append(change.asked_us)
+            closed = change.closed
+            subscriptions = session.subscriptions
+            if closed is not None and subscriptions.closing.get(closed) == change.message.change:
+                del subscriptions.closing[closed]
+            if closed is not None and closed not in subscriptions.held:
+                subscriptions.live[closed] = False
+                self._folds.close(session, closed)
+                self._contexts.close(session, closed)
+                subscriptions.initials.pop(closed, None)  # not before: until here what was given may still come live
+                subscriptions.closed_any = subscriptions.closed_now = True
+                self._shared.touched[change.session] = session
+            done = frames.Done(change.request, change.warning)
+            if session.durable is None:
+                self._shared.tell_drops(session)  # under the policy that it had
+                self._shared.write(session, done)
+            elif change.connection == session.connection:
+                self._journal.when(change.portion, partial(self._done, session, change.connection, done))
+            initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
+            if initial is not None and not initial.asking:
+                self._validity.ask(change.session, initial)
+        self._changes.see_rebuilt()
+        self._client_departure.see_emptied()
+
+    def ask_for_valid(self) -> None:
+        """After a recovery, look for valid publications for the subscriptions to which an earlier incarnation had not
+        given everything; the matchers hold them again."""
+        for number, session in self._shared.sessions.items():
+            for initial in session.subscriptions.serving.values():
+                held = session.subscriptions.held.get(initial.number)
+                if not initial.asking and held is not None and held.change not in self._changes.underway:
+                    self._validity.ask(number, initial)
+
+    def _done(self, session: Session, connection: int | None, done: frames.Done) -> None:
+        if connection == session.connection:
+            self._shared.write(session, done)
+
+
+def _check_initial(session: Session, frame: frames.Subscribe) -> None:
+    """Raise RefusedError for an unknown `initial`, and if an update asks for what is valid.
+
+    A durable session may ask again, as the answer can be lost with a connection. It gets what is valid only once.
+    """
+    if frame.initial not in (INITIAL_NONE, INITIAL_VALID):
+        raise RefusedError(f"initial {frame.initial[:32]!r}, known are {INITIAL_NONE}, {INITIAL_VALID}", code="initial")
+    if frame.initial == INITIAL_VALID and frame.number in session.subscriptions.held and session.durable is None:
+        reason = f"subscription {frame.number} is open, a new one alone has initial {INITIAL_VALID}"
+        raise RefusedError(reason, code="initial")

@@ -1,0 +1,172 @@
+"""Gives a new subscription the publications that are valid already, if its client asked for them.
+
+They come before everything that the subscription matches live: until they are all written, nothing is taken from the
+session's outbox. `valid/initial.py` decides which publications are given, `valid/validity.py` finds them. For a durable
+session they go into its queue, which keeps the order (`durable/`), with or without a connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+
+from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.conditions.audience import addressed_valid
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.shared import Shared
+from cluster.connection_point.valid.initial import Initial, frame_of
+from cluster.connection_point.valid.validity import PIECE, Validity
+from cluster.messages import ValidPublication
+
+SERVED_AT_ONCE = 16
+"""Subscriptions of one session that are given valid publications at the same time; for each, a piece from every
+connection point may be held here."""
+
+FORGETTING_MS = 20_000
+"""Within this time `forget_given` visits all sessions, however many they are."""
+
+
+class InitialDelivery:
+    """Gives valid publications to the subscriptions in `Session.serving`."""
+
+    def __init__(self, shared: Shared, journal: Journal, validity: Validity, folds: Folds) -> None:
+        self._shared = shared
+        self._sweep = Sweep(shared.sessions, FORGETTING_MS)
+        self._journal = journal
+        self._validity = validity
+        self._folds = folds
+
+    def look_about(self) -> None:
+        """Take note of the connection points to ask: those of the view and of the next one."""
+        slots: set[int] = set()
+        for view in (self._shared.view, self._shared.next):
+            if view is not None:
+                slots.update(view.connection_points)
+        self._validity.view(slots)
+
+    def find(self) -> None:
+        """Look for valid publications a little further; mark the sessions for which some were found, and confirm to
+        clients what is unpublished by now."""
+        self._validity.step()
+        if self._validity.found:
+            found, self._validity.found = self._validity.found, set()
+            for number in sorted({number for number, _ in found}):
+                session = self._shared.sessions.get(number)
+                if session is not None:
+                    self._shared.touched[number] = session
+        if self._validity.withdrawn:
+            withdrawn, self._validity.withdrawn = self._validity.withdrawn, []
+            for number, answer in withdrawn:
+                connection = self._shared.connections.get(number)
+                if connection is not None and connection.session is not None:
+                    self._shared.write(connection.session, answer)
+
+    def give(self, number: int, session: Session) -> None:
+        """Write valid publications to the client as far as it has credit, and ask for more."""
+        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        for initial in list(islice(asking, SERVED_AT_ONCE)):
+            while room := session.outbox.flight.room:
+                found, passed = initial.take(
+                    min(room, PIECE), self._shared.limits.frame_bytes // 2, _wanted(session, initial)
+                )
+                self._note_settled((*found, *passed))
+                given = found if session.guard is None else session.guard.admitted_valid(found)
+                given = addressed_valid(session, initial.number, given)
+                over = initial.over
+                if initial.number in session.folds:
+                    self._folds.take_valid(session, initial.number, given, last=over)
+                    given = []
+                if given or over:
+                    self._shared.write(session, frame_of(initial.number, given, last=over))
+                    self._shared.counters["valid_given"] += len(given)
+                if given:
+                    session.outbox.flight.add(len(given), sum(len(one.payload) + 28 for one in given))
+                if over:
+                    self._validity.forget(number, initial)
+                    del session.subscriptions.serving[initial.number]
+                    if not initial.prune(self._shared.watermarks.upto):
+                        del session.subscriptions.initials[initial.number]
+                if over or not found:
+                    break
+            else:
+                return  # it has no credit left
+            if not initial.over:
+                self._validity.ask_more(number, initial)
+
+    def queue(self, number: int, session: Session, durable: DurableSession) -> None:
+        """Put valid publications into a durable session's queue as far as there is room, and ask for more."""
+        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        for initial in list(islice(asking, SERVED_AT_ONCE)):
+            if self._queue_some(session, durable, initial):
+                self._validity.forget(number, initial)
+                durable.served(initial.number)
+                if initial.number in session.folds:
+                    self._folds.take_valid(session, initial.number, [], last=True)
+                if not initial.prune(self._came(session)):
+                    del session.subscriptions.initials[initial.number]
+            elif durable.has_room(initial.number):
+                self._validity.ask_more(number, initial)
+
+    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
+        """Put what has been found into the queue; return whether the subscription has been given everything."""
+        while not initial.over and durable.has_room(initial.number):
+            given, passed = initial.take(PIECE, self._shared.limits.frame_bytes // 2, _wanted(session, initial))
+            if not given and not passed:
+                break
+            for key in self._note_settled((*given, *passed)):
+                # A later incarnation must not take it for new either.
+                self._journal.write(Took(*key, self._shared.watermarks.upto(key)))
+            for one in (*given, *passed):
+                if one.settled:
+                    durable.mark((one.publisher, one.instance), one.sequence)
+            given = addressed_valid(session, initial.number, given)
+            if session.guard is not None:
+                given = session.guard.admitted_valid(given)
+            if initial.number in session.folds:
+                self._folds.take_valid(session, initial.number, given, last=False)
+                given = []
+            durable.give(initial.number, given)
+            self._shared.counters["valid_given"] += len(given)
+        return initial.over
+
+    def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
+        """Remember that settled publications, and all before them, are not new if they come again; return their
+        publishers."""
+        origins: dict[tuple[str, int], None] = {}
+        for one in publications:
+            if one.settled:
+                self._shared.watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                origins[one.publisher, one.instance] = None
+        return origins
+
+    def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
+        """Return a function from a publisher to its last sequence that was offered to the session live."""
+        if session.durable is not None and session.durable.marks is not None:
+            return session.durable.marks.upto
+        return self._shared.watermarks.upto
+
+    def forget_given(self, elapsed_ms: int) -> None:
+        """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""
+        for session in self._sweep.portion(elapsed_ms):
+            for number, initial in list(session.subscriptions.initials.items()):
+                if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
+                    del session.subscriptions.initials[number]
+
+    def forget(self, session: Session, number: int) -> None:
+        """Stop looking for valid publications for a session whose connection has ended."""
+        for initial in session.subscriptions.serving.values():
+            self._validity.forget(number, initial)
+
+
+def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
+    """Return the test for `Initial.take` if the subscription has `$names`, as more is found for it than it matches."""
+    filters = session.context_filters
+    return (
+        None
+        if filters is None or initial.number not in filters.by_number
+        else partial(filters.takes_valid, initial.number)
+    )

@@ -1,0 +1,61 @@
+"""However a Deliver is split, each session gets its own notifications and the names of its own runs."""
+
+import random
+
+import pytest
+
+from cluster.connection_point.delivery import notification_shares
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.messages import Deliver
+from cluster.wire.columns import UINT32, UINT64, pack
+
+
+def random_case(rng):
+    """Return a message, the names of its runs, and the shares that it was made of."""
+    count, most_hits = rng.randint(1, 12), rng.choice([1, 3])
+    drawn = sorted(rng.choices(range(rng.randint(1, 4)), k=count))
+    run_of = [sorted(set(drawn)).index(run) for run in drawn]
+    names = [(f"p{run}", 1, run) for run in range(run_of[-1] + 1)]
+    sequences = [rng.getrandbits(62) for _ in range(count)]
+    payloads = [rng.randbytes(rng.randint(0, 5)) for _ in range(count)]
+    least = rng.choice([1, 1, count])
+    shares = []
+    for session in range(7, 7 + rng.randint(1, 5)):
+        chosen = sorted(rng.sample(range(count), rng.randint(least, count)))
+        used = sorted({run_of[place] for place in chosen})
+        matches = [rng.randint(1, most_hits) for _ in chosen]
+        chunk = Chunk(
+            [names[run] for run in used],
+            pack(UINT32, [used.index(run_of[place]) for place in chosen]),
+            pack(UINT64, [sequences[place] for place in chosen]),
+            pack(UINT32, [len(payloads[place]) for place in chosen]),
+            pack(UINT32, matches),
+            rng.randbytes(4 * sum(matches)),
+            b"".join(payloads[place] for place in chosen),
+        )
+        shares.append((session, chunk, used, chosen))
+    sessions, chunks, _, chosen = zip(*shares, strict=True)
+    message = Deliver(
+        [(*name, 0) for name in names],
+        pack(UINT32, run_of),
+        pack(UINT64, sequences),
+        pack(UINT32, map(len, payloads)),
+        b"".join(payloads),
+        pack(UINT32, sessions),
+        pack(UINT32, map(len, chosen)),
+        pack(UINT32, [place for own in chosen for place in own]),
+        b"".join(chunk.matches for chunk in chunks),
+        b"".join(chunk.numbers for chunk in chunks),
+    )
+    return message, names, shares
+
+
+@pytest.mark.parametrize("many", [0, 10**6], ids=["numpy", "plain"])
+def test_a_message_is_split_into_the_shares_that_it_was_made_of(monkeypatch, many):
+    monkeypatch.setattr(notification_shares, "MANY", many)
+    monkeypatch.setattr(notification_shares, "MANY_EACH", 0)
+    rng = random.Random(1)
+    for _ in range(300):
+        message, names, expected = random_case(rng)
+        found = notification_shares.shares(message, names)
+        assert [(number, chunk, used, list(chosen)) for number, chunk, used, chosen in found] == expected

@@ -1,0 +1,96 @@
+"""The state of rules follows a client that is not durable when its connection point leaves."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from cluster.connection_point.migration import fold_moves
+from cluster.messages import FoldsTaken, HandFolds, Relay
+from cluster.testing import LocalCluster
+from cluster.wire import frames
+from tests.unit.connection_point.durable.test_cluster import QUICK, gauge, publish, until
+from tests.unit.connection_point.durable.test_moves import LEAVER, OTHER, Tap
+from tests.unit.connection_point.durable.test_rules import SUM, TWO, totals
+from tests.unit.connection_point.rules.test_folds import KNOWING, edge_with
+from tests.unit.conversation import conversation
+
+
+@asynccontextmanager
+async def summing(config=TWO, initial="valid"):
+    """Yield a cluster, a publisher, and a sum at the connection point that will leave: of a valid 1 and a live 2.
+
+    initial: "none" leaves the valid publication out of the sum.
+    """
+    async with (
+        LocalCluster(config=config) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=1, **QUICK) as client,
+    ):
+        await publisher.publish({"n": 1}, valid_for=60)
+        summed = await client.subscribe(SUM, initial=initial)
+        await publish(publisher, 2)
+        expected = [1, 3] if initial == "valid" else [2]
+        assert await totals(summed, len(expected)) == expected
+        yield local, publisher, summed
+
+
+@pytest.mark.parametrize("lost", [None, HandFolds, FoldsTaken])
+@conversation
+async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
+    monkeypatch.setattr(fold_moves, "PIECE_BYTES", 20)
+    monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 10)
+    async with summing() as (local, publisher, summed):
+        Tap(local).at[lost] = lambda: False
+        await local.admin.scale(connection_points=1)
+        await publish(publisher, 4)
+        one = await anext(summed)
+        assert (one.number, one.attributes) == (3, {"total": 7})
+
+
+@pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
+@conversation
+async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid_if_asked(initial, expected) -> None:
+    async with summing(initial=initial) as (local, publisher, summed):
+        (former,) = [socket for (peer, _), socket in local._sockets.items() if peer == LEAVER]
+        former.arrive = lambda data, arrive=former.arrive: None if b"moved" in data else arrive(data)
+        await local.admin.scale(connection_points=1)
+        await publish(publisher, 4)
+        assert await totals(summed, len(expected)) == expected
+
+
+@conversation
+async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
+    config = msgspec.structs.replace(TWO, folding=msgspec.structs.replace(TWO.folding, client_bytes=5000))
+    monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 1 << 60)
+    async with summing(config) as (local, publisher, summed):
+        tap = Tap(local)
+        tap.at[HandFolds] = lambda: False
+        await local.admin.scale(connection_points=1, wait=False)
+        await until(lambda: not tap.at)
+        await publish(publisher, *[1] * 50)
+        assert local._assembly.roles[OTHER].machine.parts.folds._backlog_budget.size <= 5000
+        monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 10)
+        assert await totals(summed, 1) == ["restarted"]
+        assert gauge(local, "fold_restarts") == 1
+
+
+@pytest.mark.parametrize(("other", "size"), [({}, 3), ({"client_id": "other"}, None), ({"instance": 12345}, None)])
+def test_a_state_is_taken_from_the_same_client_alone(other, size) -> None:
+    edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
+    session = edge.machine._shared.by_client_id[KNOWING.client_id]
+    piece = HandFolds(7, session.key, session.client_id, session.instance, 0, 10, b"abc")
+    edge.machine.parts.fold_moves.receive(1, msgspec.structs.replace(piece, **other))
+    edge.drain()
+    assert [one.content for _, one in edge.to_peers() if isinstance(one, Relay)] == [FoldsTaken(7, size)]
+
+
+@pytest.mark.parametrize("successor", [-1, 2**63, 2**64 - 1])
+def test_a_successor_that_cannot_be_holds_nobody_up(successor) -> None:
+    edge, connection = edge_with(KNOWING)
+    edge.subscribe(connection, 1, SUM)
+    edge.say(connection, frames.MoveOver(True))
+    edge.say(connection, frames.Moved(successor))
+    assert edge.machine.parts.fold_moves.hand_over(edge.machine._shared.by_client_id[KNOWING.client_id])

@@ -1,0 +1,227 @@
+"""What a connection point waits for before it lets go, and what it keeps of those who are gone."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+import msgspec
+import pytest
+
+from cluster.config import OutputSettings
+from cluster.connection_point.machine import FORGET_MS
+from cluster.messages import (
+    ACCESS_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    EpochEnd,
+    LaneUp,
+    MoveClients,
+    NameClients,
+    Peer,
+    Received,
+    Recover,
+    Serve,
+)
+from cluster.wire import frames
+from cluster.wire.columns import UINT64, pack
+from cluster.wire.frames import INITIAL_VALID
+from tests.unit.connection_point.durable.test_durable import greet, live_here
+from tests.unit.connection_point.valid.test_valid_disk import Bench
+from tests.unit.edge import Edge, deliver, small_config
+from tests.unit.views import prepare, view
+
+COORDINATOR, AP0 = COORDINATOR_PEER, Peer(ACCESS_POINT, 0)
+
+
+def ends(edge: Edge, exit_point: int, epoch: int) -> None:
+    edge.feed(Received(Peer(EXIT_POINT, exit_point), EpochEnd(epoch)))
+    edge.drain()
+
+
+def moved(exit_points: tuple[int, ...]) -> tuple[Edge, int]:
+    """Return a connection point that is to leave, and a client that holds everything elsewhere as well."""
+    edge = Edge(small_config())
+    edge.feed(Received(COORDINATOR, view(1, exit_points=exit_points).install()))
+    client = edge.login()
+    edge.subscribe(client, 1)
+    edge.feed(Received(COORDINATOR, MoveClients(["host:1"], 1)))
+    edge.say(client, frames.Moved())
+    edge.heard(client)
+    return edge, client
+
+
+@pytest.mark.parametrize("order", [*permutations((0, 1, 4)), (2,)])
+def test_a_client_that_has_moved_stays_until_the_last_exit_point_has_sent_everything(order: tuple[int, ...]) -> None:
+    edge, client = moved(tuple(sorted(order)))
+    edge.feed(Received(COORDINATOR, prepare(view(2, exit_points=order))))
+    for place, slot in enumerate(order, 1):
+        late = deliver((place, place, [(edge.session_number(client), [1])]))
+        edge.feed(Received(Peer(EXIT_POINT, slot), late))
+        edge.drain()
+        (notify,) = edge.heard(client)
+        assert isinstance(notify, frames.Notify), "it is still there for what is underway"
+        ends(edge, slot, 2)
+        if place < len(order):
+            ends(edge, slot, 2)  # said twice, it is one
+            assert edge.heard(client) == []
+    assert edge.bye(client).code == "moved"
+
+
+def test_the_words_of_two_epochs_do_not_add_up() -> None:
+    edge, client = moved((0, 1))
+    edge.feed(Received(COORDINATOR, prepare(view(2, exit_points=(0, 1)))))
+    ends(edge, 0, 2)
+    ends(edge, 1, 3)
+    assert edge.heard(client) == []
+    ends(edge, 0, 3)
+    assert edge.bye(client).code == "moved"
+
+
+def test_who_moves_during_a_view_change_waits_for_the_next_one() -> None:
+    edge, early = moved((0, 1))
+    edge.feed(Received(COORDINATOR, Serve(1)))
+    late = edge.login("late")
+    edge.feed(Received(COORDINATOR, MoveClients(["host:1"], 2)))
+    edge.feed(Received(COORDINATOR, prepare(view(2, exit_points=(0, 1)))))
+    edge.say(late, frames.Moved())
+    edge.heard(late)
+    ends(edge, 0, 2)
+    ends(edge, 1, 2)
+    assert edge.bye(early).code == "moved"
+    assert edge.heard(late) == []
+    edge.feed(Received(COORDINATOR, prepare(view(3, exit_points=(0, 1)))))
+    ends(edge, 0, 3)
+    assert edge.heard(late) == []
+    ends(edge, 1, 3)
+    assert edge.bye(late).code == "moved"
+
+
+def test_a_recovery_ends_what_was_waited_for() -> None:
+    edge, client = moved((0, 1))
+    edge.feed(Received(COORDINATOR, prepare(view(2, exit_points=(0, 1)))))
+    ends(edge, 0, 2)
+    after = view(3, exit_points=(0, 1))
+    edge.feed(Received(COORDINATOR, Recover(3, list(after.members), after.owners, [])))
+    ends(edge, 1, 2)
+    ends(edge, 0, 2)
+    assert edge.heard(client) == []
+
+
+# What is kept ------------------------------------------------------------------------------------------------------
+
+
+def test_exit_points_know_a_client_by_name_as_long_as_it_is_there() -> None:
+    edge = Edge(msgspec.structs.replace(small_config(), output=OutputSettings(path="output")))
+    exit_point = Peer(EXIT_POINT, 0)
+    edge.feed(LaneUp(exit_point))
+    clients = {name: edge.login(name) for name in ("one", "two", "silent")}
+    keys = {name: edge.key(client) for name, client in clients.items()}
+    for name in ("one", "two"):
+        edge.say(clients[name], frames.Subscribe(0, 0, "a > 1", "block"))
+    edge.drain()
+    (named,) = [message for peer, message in edge.to_peers() if peer == exit_point]
+    assert named == NameClients([(keys["one"], "one"), (keys["two"], "two")], [])
+    edge.say(clients["one"], frames.Goodbye())
+    edge.close(clients["silent"])
+    edge.drain()
+    assert (exit_point, NameClients([], [keys["one"]])) in edge.to_peers()
+    edge.feed(LaneUp(exit_point))
+    assert edge.to_peers() == [(exit_point, NameClients([(keys["two"], "two")], []))], "a new one hears of who is there"
+
+
+def durable_client(bench: Bench, *, known: bool = False) -> int:
+    """Connect a client with a durable session, which lives here; known: from before."""
+    client = greet(bench)
+    if not known:
+        live_here(bench, client)
+    bench.drain()
+    bench.sync()
+    assert isinstance(bench.heard(client)[0], frames.Welcome)
+    return client
+
+
+def subscribe_to_valid(bench: Bench, client: int) -> None:
+    """Open a subscription that is given what is valid, and is."""
+    bench.say(client, frames.Subscribe(0, 0, "a > 0", "block", INITIAL_VALID))
+    bench.confirm_changes()
+    for _ in range(4):
+        bench.drain()
+        bench.sync()
+    kinds = [type(one) for one in bench.heard(client)]
+    assert kinds in ([frames.Done, frames.Notify], [frames.Done, frames.NotifyValid])
+
+
+def given_valid(*, durable: bool) -> tuple[Bench, int]:
+    """Return a connection point, and a subscriber that was given what `publisher` has published and is valid."""
+    bench = Bench()
+    publisher = bench.login("publisher")
+    bench.publish(publisher, 1, 2)
+    bench.drain()
+    bench.acknowledge(bench.key(publisher), 2)
+    bench.drain()
+    bench.sync()
+    client = durable_client(bench) if durable else bench.login()
+    subscribe_to_valid(bench, client)
+    return bench, client
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_again(durable: bool) -> None:
+    """It was never told of the acknowledgement, say; exit points have forgotten it after a recovery."""
+    bench, client = given_valid(durable=durable)
+    number = bench.session_number(client)
+    bench.deliver(*[(sequence, sequence, [(number, [0])]) for sequence in (1, 2, 3)])
+    bench.drain()
+    bench.sync()
+    (notify,) = bench.heard(client)
+    assert isinstance(notify, frames.Notify)
+    assert notify.sequence == pack(UINT64, [3])
+
+
+def test_what_was_given_as_valid_is_not_taken_anew_by_the_next_incarnation() -> None:
+    bench, _ = given_valid(durable=True)
+    after = bench.again()
+    client = durable_client(after, known=True)
+    number = after.session_number(client)
+    after.deliver(*[(sequence, sequence, [(number, [0])]) for sequence in (1, 2, 3)])
+    after.drain()
+    after.sync()
+    assert [one.sequence for one in after.heard(client) if isinstance(one, frames.Notify)] == [pack(UINT64, [3])]
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable: bool) -> None:
+    bench = Bench()
+    publisher = bench.login("publisher")
+    bench.publish(publisher, 1, 2)  # underway as the subscription is opened
+    client = durable_client(bench) if durable else bench.login()
+    subscribe_to_valid(bench, client)
+    number = bench.session_number(client)
+    session = bench.machine._shared.sessions[number]
+    bench.pass_ms(FORGET_MS)
+    assert list(session.subscriptions.initials) == [0], "both may still come"
+    bench.deliver((1, 1, [(number, [0])]))
+    bench.pass_ms(FORGET_MS)
+    assert list(session.subscriptions.initials) == [0], "the second may still come"
+    bench.deliver((2, 2, [(number, [0])]))
+    bench.drain()
+    bench.sync()
+    assert bench.heard(client) == [], "it was given both"
+    bench.pass_ms(FORGET_MS)
+    assert session.subscriptions.initials == {}, "the client is still there, and what it was given does not come again"
+
+
+def test_a_durable_session_that_ends_has_no_name_any_more() -> None:
+    bench = Bench()
+    bench.machine._shared.client_names._wanted = True
+    client = durable_client(bench)
+    bench.say(client, frames.Subscribe(0, 0, "a > 1", "block"))
+    bench.confirm_changes()
+    bench.close(client)
+    again = durable_client(bench, known=True)
+    assert list(bench.machine._shared.client_names._names.values()) == ["lab"], (
+        "it is owed notifications while it is away"
+    )
+    bench.say(again, frames.Goodbye(end_session=True))
+    bench.drain()
+    assert bench.machine._shared.client_names._names == {}
