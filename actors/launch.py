@@ -23,17 +23,17 @@ from typing import Any
 
 import msgspec
 
-from actors import interrupting
-from actors.asking import RunFile, admin_of, read_status, remove_run_file, write_run_file
-from actors.local_ray import LOOPBACK, LocalRay
-from actors.obstacles import check_start, metrics_port_taken
-from actors.progress import StepProgress
-from actors.ray_output import ray_output
-from actors.run_files import mark_ending
-from actors.spares import PREFIX
-from actors.standby import NAMES
-from actors.supervisor import STOP_S
-from actors.users_file import UsersFile
+from actors.commands.asking import RunFile, admin_of, read_status, remove_run_file, write_run_file
+from actors.startup import interrupting
+from actors.startup.local_ray import LOOPBACK, LocalRay
+from actors.startup.obstacles import check_start, metrics_port_taken
+from actors.startup.progress import StepProgress
+from actors.startup.ray_output import ray_output
+from actors.startup.run_files import mark_ending
+from actors.storage.users_file import UsersFile
+from actors.supervision.spares import PREFIX
+from actors.supervision.standby import NAMES
+from actors.supervision.supervisor import STOP_S
 from autoscaler.grid import Grid
 from autoscaler.partitioning import initial_grid
 from autoscaler.policy import ScalingPolicy
@@ -165,14 +165,14 @@ async def _launched(
 def _join_output(config: Config) -> contextlib.ExitStack:
     if config.output.path is None:
         return contextlib.ExitStack()
-    from actors.output_writer import join_output  # needs pyarrow
+    from actors.storage.output_writer import join_output  # needs pyarrow
 
     return join_output(config)
 
 
 def _seal_output(config: Config) -> None:
     if config.output.path is not None:
-        from actors.output_writer import seal_output
+        from actors.storage.output_writer import seal_output
 
         seal_output(config, ENDED_S)
 
@@ -251,9 +251,9 @@ async def _start(
     users: UsersFile,
     progress: StepProgress,
 ) -> Broker:
-    from actors.coordinator import CoordinatorActor
-    from actors.processes import actor_options
-    from actors.roles import RoleActor
+    from actors.supervision.coordinator import CoordinatorActor
+    from actors.supervision.processes import actor_options
+    from actors.supervision.roles import RoleActor
 
     secret = secrets.token_bytes(32)
     host = config.ray.lane_host or (LOOPBACK if own else None)

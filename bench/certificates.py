@@ -9,7 +9,9 @@ from cluster.config import TlsFiles
 
 def certificates(directory: str) -> tuple[TlsFiles, str]:
     """Make a certificate for this machine; return the settings of the port, and the authority's file."""
-    from actors.certificates import new_certificates  # half a second, which processes that make a load do not need
+    from actors.commands.certificates import (
+        new_certificates,  # half a second, which processes that make a load do not need
+    )
 
     made = new_certificates(["localhost"])
     files = {name: Path(directory, name) for name in ("ca.pem", "server.pem", "server.key")}

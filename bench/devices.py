@@ -27,7 +27,7 @@ import sys
 import tempfile
 from typing import Any
 
-from actors.open_files import allow_open_files
+from actors.listener.open_files import allow_open_files
 from bench.brokers import RunningBroker, command_of, other_broker, own_broker
 from bench.device_clients import ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.device_load import devices, subscribers

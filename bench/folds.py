@@ -28,7 +28,7 @@ from typing import Any
 
 import msgspec
 
-from actors.session_store import DeadLetters, SessionStore
+from actors.storage.session_store import DeadLetters, SessionStore
 from bench.environment import environment
 from bench.printing import show
 from cluster.connection_point.durable import StoredNotification

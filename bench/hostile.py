@@ -38,7 +38,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from actors.background import give_way
+from actors.runtime.background import give_way
 from bench.attacks import ATTACKS, Attack
 from bench.environment import environment
 from bench.load import PATIENT

@@ -68,7 +68,7 @@ def slow_down(shell_class: Any, core: SlowCore) -> None:
 
 
 def _install(_actor: object, share: float) -> None:
-    from actors.shell import Shell
+    from actors.runtime.shell import Shell
 
     slow_down(Shell, SlowCore(share))
 

@@ -28,7 +28,7 @@ from typing import Any
 
 import aiohttp
 
-from actors.open_files import allow_open_files
+from actors.listener.open_files import allow_open_files
 from bench.environment import environment
 from bench.printing import show
 from bench.process import cpu_s, rss_mb, run

@@ -344,11 +344,21 @@ def test_the_map_shows_who_imports_from_whom() -> None:
 @pytest.mark.parametrize(
     ("module", "absent"),
     [
-        ("actors.roles", {"pyarrow", "numba", "autoscaler", "actors.active_coordinator", "cluster.matcher.machine"}),
-        ("actors.active_coordinator", {"pyarrow", "numba", "cluster.matcher.machine"}),
         (
-            "actors.coordinator",
-            {"pyarrow", "numba", "autoscaler", "actors.active_coordinator", "actors.shell", "numpy"},
+            "actors.supervision.roles",
+            {"pyarrow", "numba", "autoscaler", "actors.supervision.active_coordinator", "cluster.matcher.machine"},
+        ),
+        ("actors.supervision.active_coordinator", {"pyarrow", "numba", "cluster.matcher.machine"}),
+        (
+            "actors.supervision.coordinator",
+            {
+                "pyarrow",
+                "numba",
+                "autoscaler",
+                "actors.supervision.active_coordinator",
+                "actors.runtime.shell",
+                "numpy",
+            },
         ),
     ],
 )

@@ -20,7 +20,7 @@ from actors.commands.operations import duration, grid_words, has_copies
 from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import lost_members, mqtt_line
-from actors.run_files import running
+from actors.startup.run_files import running
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config
 from cluster.errors import KittiwakeError

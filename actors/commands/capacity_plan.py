@@ -70,7 +70,7 @@ def plan(
         raise click.UsageError(f"{interest} speaks of no publications; give --rate")
     capacity = FittedCapacity(summary)
     if recording is not None:
-        from actors.recording import Recording
+        from actors.storage.recording import Recording
 
         for at_s, signals in Recording(recording):
             capacity.observe(at_s, signals)

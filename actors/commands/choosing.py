@@ -14,7 +14,7 @@ from pathlib import Path
 
 import click
 
-from actors.run_files import Running, running, running_at
+from actors.startup.run_files import Running, running, running_at
 from cluster.client.address import DEFAULT_URL, has_tls, join_url, parse_url
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError, KittiwakeError

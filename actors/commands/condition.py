@@ -24,7 +24,7 @@ def _ask(config_path: str | None, question: Callable[[Admin], Awaitable[T]]) -> 
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> T:
-        from actors.asking import open_admin
+        from actors.commands.asking import open_admin
 
         return await question(open_admin(config))
 

@@ -12,7 +12,7 @@ import click
 
 from actors.commands.failures import CommandFailure
 from actors.commands.options import ClientOptions
-from actors.progress import StepProgress
+from actors.startup.progress import StepProgress
 from cluster.client.address import whole_url
 from cluster.errors import ConnectionLostError
 

@@ -65,7 +65,7 @@ def demo(
     kittiwake demo --data madrid/ --report out/
     kittiwake demo --config cluster.yaml --limit 500000
     """
-    from actors.demo import demo as whole_demo
+    from actors.demo.proof import demo as whole_demo
     from cluster.config import load_config
 
     config = None if config_path is None else load_config(config_path)
@@ -99,7 +99,7 @@ def write_report(folder: Path, data: str | None, operations: list[dict[str, Any]
     """Make the page of the log that the demo has left below a folder; return its path."""
     from actors.commands.analyse import make_report
     from actors.commands.analyse_options import named_operations
-    from actors.demo import OUTPUT
+    from actors.demo.proof import OUTPUT
     from cluster.spark.jobs.limits import load_limits
     from cluster.spark.jobs.options import JobOptions
     from cluster.spark.jobs.readings import MADRID_COLUMNS, ReadingColumns

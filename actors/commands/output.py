@@ -26,7 +26,7 @@ FOLLOW_S = 0.5
 
 def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]:
     """Return where segments are, and where write-ahead files are. Raises KittiwakeError."""
-    from actors.output_writer import output_places
+    from actors.storage.output_writer import output_places
     from cluster.output.disk import LocalDisk
 
     config = chosen_config(config_path, surely=place is None)

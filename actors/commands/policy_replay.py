@@ -36,7 +36,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
     \b
     kittiwake autoscaler replay autoscaler.yaml cost-first.yaml --on signals/ --plot replay.png
     """
-    from actors.recording import Recording
+    from actors.storage.recording import Recording
     from autoscaler.policy_file import load_policy
     from autoscaler.replay import fit, recorded
     from autoscaler.replay import replay as replayed
@@ -57,7 +57,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
     document = report(runs, plant, recording, loaded[0])
     click.echo(json.dumps(document, indent=2) if as_json else "\n".join(lines(document)))
     if plot is not None:
-        from actors.scaling_plot import draw
+        from actors.commands.scaling_plot import draw
 
         delays = [one.target for one in loaded[0].slo if one.metric == "notification_delay_ms"]
         try:

@@ -196,7 +196,7 @@ def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, Any
     config = chosen_config(config_path)
 
     async def asked() -> Any:
-        from actors.asking import open_admin
+        from actors.commands.asking import open_admin
 
         return await work(open_admin(config))
 

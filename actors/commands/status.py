@@ -54,13 +54,13 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
 
 
 async def _read(config: Config) -> dict[str, Any]:
-    from actors.asking import read_status
+    from actors.commands.asking import read_status
 
     return await read_status(config)
 
 
 async def _look(config: Config) -> TopView:
-    from actors.asking import open_admin
+    from actors.commands.asking import open_admin
 
     return await look(open_admin(config))
 

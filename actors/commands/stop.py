@@ -14,8 +14,8 @@ from actors.commands.choosing import given_config, named_config, running_in, the
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, plural
 from actors.commands.running import run
-from actors.run_files import Running, is_process, read_run_file, run_path, running, started_at
-from actors.services import Service, service_of, stay_ended
+from actors.startup.run_files import Running, is_process, read_run_file, run_path, running, started_at
+from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
@@ -82,7 +82,7 @@ def _running(given: str | None) -> Running:
 
 async def _processes(config: Config) -> dict[int, int]:
     """Return the cluster's processes on this machine, each with when it began; none if it does not say."""
-    from actors.asking import open_admin
+    from actors.commands.asking import open_admin
 
     if config.ray.address is not None:
         return {}  # they may be on other machines

@@ -38,7 +38,7 @@ def new(hosts: tuple[str, ...], directory: Path) -> None:
     \b
     kittiwake tls new broker.city.example 192.0.2.7
     """
-    from actors.certificates import new_certificates
+    from actors.commands.certificates import new_certificates
 
     if directory != Path():
         directory = directory.absolute()  # the configuration may be in another folder

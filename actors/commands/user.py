@@ -20,8 +20,8 @@ from actors.commands.running import run
 from actors.commands.user_change import Edit, change, open_connections, read_text, users_of
 from actors.commands.user_check import verdicts
 from actors.commands.user_list import show_users
-from actors.run_files import running
-from actors.users_file import UsersReader
+from actors.startup.run_files import running
+from actors.storage.users_file import UsersReader
 from cluster.config import Config
 from cluster.users.document import NAME, NAME_RULE, User, UsersDocument
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user

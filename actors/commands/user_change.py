@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
-from actors.asking import admin_of
+from actors.commands.asking import admin_of
 from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.commands.options import plural
-from actors.run_files import running
-from actors.users_file import UsersReader, locked, write_users
+from actors.startup.run_files import running
+from actors.storage.users_file import UsersReader, locked, write_users
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import KittiwakeError

@@ -5,7 +5,7 @@
     guard.py                which requests are answered, and the security headers of each answer
     files.py                the files of page/, served from memory
     city.py, about.py       the paths of the visitors' page, and what it offers
-    sockets.py, feed.py     the shell of `cluster/portal/`: browsers on one side, subscriptions on the other
+    sockets.py, feed.py     the shell of `actors/web/portal/`: browsers on one side, subscriptions on the other
     alarms.py               when stations crossed a limit
     output.py, users.py     the cluster's matched output and its users, as this process reads them
     history/                the past of each station, for charts

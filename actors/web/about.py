@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
+from actors.web.portal.question import Area, MapQuestion
 from cluster.config import SHIPPED_OUTLINES, WebSettings
 from cluster.errors import ConfigError, FilterError
-from cluster.portal.question import Area, MapQuestion
 from cluster.readings.limits import Limit, load_limits
 
 OUTLINES = Path(__file__).with_name("page") / "outlines"

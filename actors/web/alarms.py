@@ -12,9 +12,9 @@ import heapq
 import msgspec
 from aiohttp import web
 
-from cluster.portal.question import Area, MapQuestion
-from cluster.portal.series import Crossing
-from cluster.portal.viewers import Portal
+from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.series import Crossing
+from actors.web.portal.viewers import Portal
 
 ALARMS_MAX = 100
 REQUESTS_MAX = 8

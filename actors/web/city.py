@@ -13,9 +13,9 @@ from actors.web.about import About
 from actors.web.alarms import Alarms
 from actors.web.feed import Recent
 from actors.web.files import StaticBody
+from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
-from cluster.portal.viewers import Portal
 
 LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
 """The task that keeps the map alive. It ends only by a bug, and the process must then end too."""

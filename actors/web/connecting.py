@@ -9,9 +9,9 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.asking import read_status
-from actors.certificate_files import certificates_in, hosts_of
-from actors.run_files import read_run_file
+from actors.commands.asking import read_status
+from actors.listener.certificate_files import certificates_in, hosts_of
+from actors.startup.run_files import read_run_file
 from cluster.client import Client, Connector, connect
 from cluster.client.address import parse_address
 from cluster.client.tls import ALPN, TlsError, refused

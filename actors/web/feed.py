@@ -14,13 +14,13 @@ from typing import Literal
 
 import msgspec
 
+from actors.web.portal.picture import Picture
+from actors.web.portal.series import HOUR_S, KEPT_HOURS, Measurement
+from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.users import KnownUsers
 from cluster.client import Client, Notification
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
-from cluster.portal.picture import Picture
-from cluster.portal.series import HOUR_S, KEPT_HOURS, Measurement
-from cluster.portal.viewers import Portal
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
 
 log = logging.getLogger("kittiwake.web")

@@ -6,8 +6,8 @@ import contextlib
 import os
 import socket
 
-from actors.certificate_files import read_certificate
-from actors.run_files import running_at
+from actors.listener.certificate_files import read_certificate
+from actors.startup.run_files import running_at
 from actors.web.about import About
 from cluster.client.address import join_address
 from cluster.config import Config, WebSettings

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from actors.certificate_files import CertificateFiles
-from actors.open_files import allow_open_files
+from actors.listener.certificate_files import CertificateFiles
+from actors.listener.open_files import allow_open_files
 from actors.web import city, guard, history
 from actors.web.console import routes as console
 from actors.web.listening import BACKLOG

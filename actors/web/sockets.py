@@ -11,9 +11,9 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from actors.web.feed import Feed, Recent
 from actors.web.guard import visitor_address
+from actors.web.portal.viewers import Portal, Viewer
 from actors.web.site import Site
 from cluster.errors import RefusedError
-from cluster.portal.viewers import Portal, Viewer
 
 MESSAGE_BYTES = 4096
 SEND_BUFFER_BYTES = 32 << 10

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 
-from actors.users_file import UsersReader
+from actors.storage.users_file import UsersReader
 from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.messages import Users

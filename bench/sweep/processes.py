@@ -23,8 +23,8 @@ from typing import Any
 
 import numpy as np
 
-from actors.processes import leave
-from actors.start import start_coordinator, start_role
+from actors.runtime.start import start_coordinator, start_role
+from actors.supervision.processes import leave
 from bench.process import run
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
 from bench.sweep.trial import WINDOW, Round, Trial, by_layer, configure, fill, home_of, subscriber_keys

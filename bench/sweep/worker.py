@@ -67,7 +67,7 @@ class Worker:
 
 def serve(load_path: str) -> None:
     """Be a worker until standard input ends."""
-    from actors.processes import prepare_process
+    from actors.supervision.processes import prepare_process
     from bench.sweep.processes import ProcessCluster
     from bench.sweep.projected import ProjectedCluster
     from cluster.index import warm

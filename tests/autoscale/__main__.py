@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from actors.recording import Recorder
+from actors.storage.recording import Recorder
 from autoscaler.policy_file import load_policy
 from tests.autoscale.run import play
 from tests.autoscale.scenarios import SCENARIOS

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.commands.policy_replay import replay as command
-from actors.recording import Recorder
+from actors.storage.recording import Recorder
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
 from autoscaler.replay import Fit, fit, recorded, replay

@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from actors.launch import Broker, launch, prepare_environment
-from actors.local_ray import without_dashboard
-from actors.recording import Recording
+from actors.startup.local_ray import without_dashboard
+from actors.storage.recording import Recording
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics
 from tests.live.processes import PATIENCE_S, PATIENT, printed

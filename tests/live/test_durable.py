@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from actors.launch import Broker, launch
-from actors.session_store import sessions_path
+from actors.storage.session_store import sessions_path
 from bench.process import free_ports
 from cluster import Client, Notification, Subscription, connect, parse
 from cluster.config import ClientPort, Config

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from actors.discovery import FILE_NAME
 from actors.launch import Broker, launch
+from actors.monitoring.discovery import FILE_NAME
 from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
 from cluster.metrics import AUTOSCALER, METRICS, OUTPUT, Kind

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from actors.launch import prepare_environment
-from actors.local_ray import without_dashboard
+from actors.startup.local_ray import without_dashboard
 from cluster.config import ClientPort, Config, Layers, RaySettings
 from tests.live.lasting import Lasting, lasting
 from tests.live.processes import PATIENT, lives, parent, wait_for

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from actors.asking import read_status
+from actors.commands.asking import read_status
 from bench.process import is_actor, started_at
 from cluster import connect
 from cluster.config import load_config

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from actors.session_store import DeadLetters, SessionStore
+from actors.storage.session_store import DeadLetters, SessionStore
 from bench.folds import RULES
 from cluster.connection_point.journal import SaveFold, SaveListening, SaveSession, SaveSubscription
 from cluster.folding import records

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.output_writer import join_output, seal_output
+from actors.storage.output_writer import join_output, seal_output
 from cluster.config import Config, OutputSettings
 from cluster.output.adopting import RUNNING, Adopted, compact, join, seal_ended_at
 from cluster.output.disk import LocalDisk

@@ -16,7 +16,7 @@ from cluster import Client, connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings
 from cluster.spark.jobs import running
 from cluster.spark.jobs.options import JobOptions
-from tests.unit.actors.test_shells import PATIENT, Sockets
+from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 
 PUBLISHERS = 4
 STEP_ROWS = 300

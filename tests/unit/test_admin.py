@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors import asking
-from actors.run_files import RunFile
+from actors.commands import asking
+from actors.startup.run_files import RunFile
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS
 from cluster.errors import KittiwakeError

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from actors.certificate_files import read_certificate
+from actors.listener.certificate_files import read_certificate
 from actors.web import connecting
 from cluster.config import TlsFiles, config_from
 from cluster.errors import KittiwakeError

@@ -7,7 +7,7 @@ import shlex
 import msgspec
 import yaml
 
-from actors.users_file import write_users
+from actors.storage.users_file import write_users
 from actors.web.console import access, publications, trying
 from actors.web.console.key import new_key
 from actors.web.console.overview import cluster_screen, sample_of, size_screen

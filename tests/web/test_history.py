@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import aiohttp
 import pytest
 
-from actors.users_file import write_users
+from actors.storage.users_file import write_users
 from actors.web.history import History, follower, index, routes
 from actors.web.output import attributes_in
 from actors.web.site import Site

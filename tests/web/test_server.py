@@ -12,15 +12,15 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from actors.certificates import new_certificates
-from actors.users_file import write_users
+from actors.commands.certificates import new_certificates
+from actors.storage.users_file import write_users
 from actors.web import connecting, feed, files, vendor
 from actors.web.guard import visitor_address
 from actors.web.listening import check_page
+from actors.web.portal import viewers
 from actors.web.site import Site
 from cluster.config import WebSettings, config_from, load_config
 from cluster.errors import KittiwakeError
-from cluster.portal import viewers
 from cluster.testing import LocalCluster
 from tests.live.processes import COMMAND, eventually
 from tests.web.browser import served

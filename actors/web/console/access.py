@@ -15,7 +15,7 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from actors.authenticating import ask_directory
+from actors.runtime.authenticating import ask_directory
 from actors.web.console.key import read_key
 from actors.web.users import KnownUsers
 from cluster.config import Config

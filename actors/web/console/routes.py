@@ -21,8 +21,8 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from actors.asking import open_admin
-from actors.run_files import running
+from actors.commands.asking import open_admin
+from actors.startup.run_files import running
 from actors.web.console import trying, why
 from actors.web.console.access import Access, AccessDenied, OperatorLogin
 from actors.web.console.publications import SeenPublication, read_row

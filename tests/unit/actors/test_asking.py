@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from actors.asking import RunFile, admin_of
-from actors.transport import LaneProtocol
+from actors.commands.asking import RunFile, admin_of
+from actors.runtime.transport import LaneProtocol
 from cluster.errors import KittiwakeError
 from tests.unit.conversation import conversation
 

@@ -18,9 +18,9 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from actors import exporter as exporter_module
-from actors.discovery import FILE_NAME, TargetsFile, targets_document
-from actors.exporter import Exporter, read_token
+from actors.monitoring import exporter as exporter_module
+from actors.monitoring.discovery import FILE_NAME, TargetsFile, targets_document
+from actors.monitoring.exporter import Exporter, read_token
 from cluster.config import Config, Metrics, config_from
 from cluster.errors import ConfigError
 from cluster.messages import COORDINATOR_PEER, MATCHER, Peer

@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from actors.autoscaling import Autoscaling
-from actors.recording import Recording
+from actors.storage.recording import Recording
+from actors.supervision.autoscaling import Autoscaling
 from autoscaler.policy import ScalingPolicy
 from cluster import connect
 from cluster.config import Metrics
 from cluster.messages import COORDINATOR_PEER, MATCHER
-from tests.unit.actors.test_shells import Sockets, sockets
+from tests.unit.actors.runtime.test_shells import Sockets, sockets
 from tests.unit.autoscaling import layer, policy
 from tests.unit.conversation import conversation
 

@@ -12,13 +12,13 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-import actors.autoscaling
 import actors.commands.autoscaler
 import actors.commands.scale
-from actors.autoscaling import Autoscaling, forget_autoscaler, read_memory
+import actors.supervision.autoscaling
 from actors.cli import main
 from actors.launch import follow
-from actors.recording import Recording
+from actors.storage.recording import Recording
+from actors.supervision.autoscaling import Autoscaling, forget_autoscaler, read_memory
 from autoscaler.controller import Memory
 from autoscaler.explain import text_of
 from autoscaler.gates import cost_per_hour
@@ -271,7 +271,7 @@ def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tm
 def test_an_autoscaler_that_fails_is_begun_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(actors.autoscaling, "RETRY_S", 0.0)
+    monkeypatch.setattr(actors.supervision.autoscaling, "RETRY_S", 0.0)
     desk = Desk(tmp_path, policy(metrics_interval_s=0.1, evaluate_interval_s=0.1))
     real, calls = desk.signals, 0
 

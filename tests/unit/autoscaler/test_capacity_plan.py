@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from actors.commands.capacity_plan import lines, plan
-from actors.recording import Recorder
+from actors.storage.recording import Recorder
 from autoscaler.capacity import CapacityModel
 from autoscaler.costs import Load
 from autoscaler.signals import LAYERS

@@ -18,7 +18,7 @@ from bench.scaling_oracle import Arrived, Expected
 from bench.slow_core import SlowCore, slow_down
 from cluster.config import Layers, load_config
 from cluster.messages import Peer
-from tests.unit.actors.test_shells import sockets
+from tests.unit.actors.runtime.test_shells import sockets
 from tests.unit.conversation import conversation
 
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
@@ -78,7 +78,7 @@ async def test_a_slice_reports_the_pauses_of_its_slow_core_as_useful_time(monkey
         before_ns = shell.measures.useful_ns
         with monkeypatch.context() as patch:
             patch.setattr(shell, "__class__", slow)
-            patch.setattr("actors.shell.perf_counter_ns", lambda: hours[0] * 3600 * 10**9)
+            patch.setattr("actors.runtime.shell.perf_counter_ns", lambda: hours[0] * 3600 * 10**9)
             shell._flush()
             shell._drain()
         assert (hours[0], shell.measures.useful_ns - before_ns) == (1, 3600 * 10**9)

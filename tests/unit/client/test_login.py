@@ -23,7 +23,7 @@ from cluster.users.document import encode, users_from
 from cluster.users.secrets import stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.unit.actors.test_shells import sockets
+from tests.unit.actors.runtime.test_shells import sockets
 from tests.unit.client.certificates import Authority
 from tests.unit.client_broker import Behaviour, Broker, run
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.asking
+import actors.commands.asking
 import cluster.client
 from actors.cli import main
-from actors.run_files import RunFile, write_run_file
+from actors.startup.run_files import RunFile, write_run_file
 from cluster.config import ClientPort, Config
 from tests.unit.cli_broker import FakeBroker
 
@@ -36,7 +36,7 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         folders.append(config.directory.name)
         return Admin()
 
-    monkeypatch.setattr(actors.asking, "open_admin", open_admin)
+    monkeypatch.setattr(actors.commands.asking, "open_admin", open_admin)
     return folders
 
 

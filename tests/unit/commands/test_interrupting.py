@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from actors.interrupting import SIGNALS, BrokenOff, call, held
+from actors.startup.interrupting import SIGNALS, BrokenOff, call, held
 
 
 @pytest.mark.parametrize("number", SIGNALS)

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.asking
+import actors.commands.asking
 import actors.commands.stop
 from actors.cli import main
-from actors.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
-from actors.services import Service, service_of, stay_ended
+from actors.startup.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
+from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
@@ -42,7 +42,7 @@ def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[int]:
                 raise KittiwakeError("the coordinator does not answer")
             return {"coordinator": {"pid": pids[0]}, "members": [{"pid": pid} for pid in pids[1:]]}
 
-    monkeypatch.setattr(actors.asking, "open_admin", lambda config: Admin())
+    monkeypatch.setattr(actors.commands.asking, "open_admin", lambda config: Admin())
     return pids
 
 

@@ -13,7 +13,7 @@ import pytest
 from click.testing import Result
 
 from actors.commands import user_change
-from actors.users_file import locked, write_users
+from actors.storage.users_file import locked, write_users
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
 from tests.unit.commands.test_cli import kittiwake

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from actors.commands import user_list
-from actors.users_file import write_users
+from actors.storage.users_file import write_users
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
 from tests.unit.commands.test_cli import kittiwake

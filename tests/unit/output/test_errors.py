@@ -12,7 +12,7 @@ from pathlib import Path
 import pyarrow.fs as pafs
 import pytest
 
-from actors.output_writer import join_output
+from actors.storage.output_writer import join_output
 from cluster.config import Config, OutputSettings
 from cluster.output.adopting import Adopted, adopt, compact
 from cluster.output.disk import File, LocalDisk, RemoteDisk, write_whole

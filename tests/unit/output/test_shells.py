@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-import actors.output_writer
-from actors.output_writer import OutputWriter
+import actors.storage.output_writer
+from actors.storage.output_writer import OutputWriter
 from cluster import OverloadedError
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings
@@ -21,7 +21,7 @@ from cluster.output.reader import open_log
 from cluster.output.rows import Row, attributes_of
 from cluster.output.tidying import Tidying
 from cluster.output.verify import verify
-from tests.unit.actors.test_shells import PATIENT, Sockets
+from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 from tests.written_rows import write_rows
 
 
@@ -157,7 +157,7 @@ def test_a_clock_that_is_months_ahead_removes_nothing(
     now_s = time.time()
     row = Row(0, 1, "city", 1, 1, None, round(now_s * 1e6), round(now_s * 1e6), {"no2": 1}, [1], ["lab"])
     write_rows(LocalDisk(tmp_path / "output"), 0, [row])
-    monkeypatch.setattr(actors.output_writer, "TIDY_S", 0.0)
+    monkeypatch.setattr(actors.storage.output_writer, "TIDY_S", 0.0)
     looked: list[int] = []
     real = Tidying.step
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from actors.users_file import UsersFile
+from actors.storage.users_file import UsersFile
 from cluster.config import load_config
 from cluster.users.document import read_users
 from cluster.users.permission import Permission

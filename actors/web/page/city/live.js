@@ -1,4 +1,4 @@
-// The page's side of the WebSocket: asks the question, keeps the picture. cluster/portal/viewers.py has the protocol.
+// The page's side of the WebSocket: asks the question, keeps the picture. actors/web/portal/viewers.py has the protocol.
 import { keepConnected } from "../socket.js";
 /** @import { Picture, Question, Status } from "./types" */
 

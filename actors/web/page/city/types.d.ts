@@ -3,7 +3,7 @@
 /** South, west, north, east, in degrees. */
 export type Area = [number, number, number, number];
 
-/** As `StationRow` in cluster/portal/series.py. */
+/** As `StationRow` in actors/web/portal/series.py. */
 export type Row = [
   name: string, latitude: number | null, longitude: number | null, time: number, intervalS: number,
   value: number, mean8Hours: number | null, mean24Hours: number | null,

@@ -1,0 +1,1 @@
+"""`kittiwake demo`: a local cluster with simulated city data, checked against an oracle."""

@@ -1,0 +1,1 @@
+"""Client sockets of a connection point: TCP, TLS and WebSocket."""

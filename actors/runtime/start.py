@@ -1,0 +1,326 @@
+"""Starts the coordinator, or a slice of any layer, on the running loop: opens ports, makes the machine, connects it.
+
+Nothing here needs Ray: the caller gives the supervisor that starts and ends processes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import time
+from collections.abc import Callable, Iterator
+from secrets import token_bytes
+from typing import NamedTuple
+
+from actors.listener.certificate_files import CertificateFiles
+from actors.listener.mqtt_socket import WebRules
+from actors.listener.open_files import fit_to_open_files
+from actors.monitoring.discovery import TargetsFile, targets_document
+from actors.monitoring.exporter import Exporter
+from actors.runtime.authenticating import Authenticator
+from actors.runtime.performers import Supervisor
+from actors.runtime.shell import Shell
+from actors.runtime.transport import Identity
+from actors.storage.database import StoreError
+from actors.storage.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
+from cluster.client.address import EVERYWHERE
+from cluster.config import Config
+from cluster.connection_point.journal import Recovered
+from cluster.connection_point.machine import ConnectionPoint
+from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.records import State
+from cluster.errors import ConfigError
+from cluster.loopback import is_loopback
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    Connect,
+    DiskFull,
+    Drained,
+    Event,
+    Instruction,
+    Join,
+    JournalRestored,
+    Member,
+    OutputMarks,
+    Peer,
+    Tick,
+)
+from cluster.metrics.figures import Series, series_of
+from cluster.metrics.measures import Measures
+from cluster.output.errors import OutputError
+from cluster.role import Role, make_machine
+
+MQTT_PORT = 1883
+"""Where MQTT clients connect if the configuration names no port."""
+SLOTS = 2047
+"""Connection points that there can be."""
+
+
+class Clocked:
+    """Tells the coordinator's machine the time before each event, so that durations are exact to the millisecond.
+
+    The clock stands still while the disk is full. The machine's instructions wait then, and it would replace healthy
+    slices for not answering them.
+    """
+
+    def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
+        self._machine = machine
+        self._measures = measures
+        self._now_ms = 0
+        self.is_disk_full = False
+
+    def handle(self, event: Event) -> list[Instruction]:
+        """Return the machine's instructions for an event, after those for the time."""
+        if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
+            self._measures.report(
+                {}, event.now_ms
+            )  # others report to the coordinator; its own are read by the exporter
+        if isinstance(event, DiskFull):
+            self.is_disk_full = event.is_full
+            self._machine.process = {**(self._machine.process or {}), "disk_full": int(event.is_full)}
+        if self.is_disk_full and isinstance(event, Tick):
+            return []
+        if self.is_disk_full or isinstance(event, Tick | Drained):
+            return self._machine.handle(event)
+        now_ms = time.monotonic_ns() // 1_000_000
+        if now_ms == self._now_ms:
+            return self._machine.handle(event)
+        self._now_ms = now_ms
+        return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]
+
+
+async def start_coordinator(
+    machine: Coordinator,
+    secret: bytes,
+    *,
+    host: str,
+    port: int = 0,
+    incarnation: int = 1,
+    supervisor: Callable[[Shell, tuple[str, int]], Supervisor],
+    failed: Callable[[BaseException], None],
+    config: Config | None = None,
+    more: Callable[[], Iterator[Series]] = lambda: iter(()),
+) -> tuple[Shell, tuple[str, int]]:
+    """Open the lane port on `host` and start the machine; return the shell, and the address that slices dial.
+
+    port:        0 for any free one. A coordinator that takes over has the port of the first, where slices look for it.
+    incarnation: higher than that of any coordinator before.
+    supervisor:  makes the supervisor, which starts and ends processes for the machine.
+    config:      says where metrics are served, and where the list of endpoints is written; None for no metrics.
+    more:        returns further metrics to serve, the autoscaler's.
+    Raises: OSError if `host` is no address of this machine; ConfigError about the metrics' token; what the machine's
+    first write to disk raises.
+    """
+    interval_ms = 1000 if config is None else config.metrics.interval_ms
+    measures = Measures(COORDINATOR, interval_ms)
+    shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
+    shell.directory = None if config is None else config.directory
+    clocked = Clocked(machine, measures)
+    address = host, await shell.listen(host, port)
+    try:
+        shell.supervisor = supervisor(shell, address)
+        if config is not None and config.metrics.enabled:
+            _export_cluster(shell, machine, clocked, measures, config, host, more)
+    except BaseException:
+        await shell.stop()
+        raise
+    shell.handler = clocked
+    shell.perform(machine.start())
+    return shell, address
+
+
+def _export_cluster(
+    shell: Shell,
+    machine: Coordinator,
+    clocked: Clocked,
+    measures: Measures,
+    config: Config,
+    host: str,
+    more: Callable[[], Iterator[Series]],
+) -> None:
+    """Serve the coordinator's metrics and the list of all endpoints; write that list to the data directory as well."""
+
+    def series() -> Iterator[Series]:
+        gauges = machine.gauges() | measures.totals() | {"disk_full": int(clocked.is_disk_full)}
+        yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
+        yield from more()
+
+    def targets() -> bytes | None:
+        if machine.state is State.RESUMING:
+            return None  # not all slices have connected again: the former list still holds
+        return targets_document(config.name, {COORDINATOR_PEER: exporter.address, **machine.endpoints()})
+
+    exporter = Exporter(config.metrics, series, host=host, port=config.metrics.port, targets=targets)
+    machine.metrics_address = exporter.address
+    shell.companions += [TargetsFile(config.directory, targets), exporter]
+
+
+async def start_role(
+    peer: Peer,
+    incarnation: int,
+    config: Config,
+    secret: bytes,
+    *,
+    host: str,
+    coordinator: tuple[str, int],
+    failed: Callable[[BaseException], None],
+    client_address: str = "",
+) -> tuple[Shell, Role, str]:
+    """Start a slice: open its ports, restore what its slot has on disk, and join the cluster.
+
+    host:           where other slices reach this one.
+    client_address: where clients know the slot from an earlier incarnation; "" takes the configuration's port. After
+                    a space that for MQTT clients, if there was one.
+    Returns: the shell, the role, and where clients connect: "" for all but connection points.
+    Raises:  OSError when a port is taken; StoreError when the durable sessions cannot be read, OutputError when the
+             matched output cannot; ConfigError about the metrics' token or the client port's certificate.
+    """
+    if peer.layer == CONNECTION_POINT:
+        config = fit_to_open_files(config)
+    machine = make_machine(peer, incarnation, config, token_bytes(32))
+    measures = Measures(peer.layer, config.metrics.interval_ms)
+    measures.busiest = getattr(machine, "busiest", None)
+    if isinstance(machine, ConnectionPoint):
+        measures.answered = machine.answered
+        machine.parts.filter_parsing.has_worker = True
+    serves_clients = peer.layer == CONNECTION_POINT
+    tls = config.client_port.tls
+    shell = Shell(
+        Identity(peer.layer, peer.slot, incarnation),
+        secret,
+        failed=failed,
+        client_address=_client_port(peer.slot, config, client_address) if serves_clients else None,
+        certificate_files=CertificateFiles(tls) if serves_clients and tls is not None else None,
+        measures=measures,
+    )
+    shell.clients.gathering.wait_ms = config.flow.gather_ms
+    clients_connect_to = mqtt_address = metrics_address = ""
+    try:
+        lane_port = await shell.listen(host)
+        if serves_clients:
+            client_host, client_port = await shell.bind_clients()
+            clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
+            mqtt = _mqtt_port(peer.slot, config, client_address)
+            if mqtt is not None:
+                rules = WebRules(config.mqtt.origins, config.client_limits.frame_bytes)
+                client_host, client_port = await shell.clients.bind_mqtt(
+                    mqtt.host, mqtt.port, rules, or_any=mqtt.or_any
+                )
+                mqtt_address = f"{_named_host(client_host, host)}:{client_port}"
+        if config.metrics.enabled:
+            exporter = Exporter(config.metrics, lambda: _series(role, shell), host=host)
+            shell.companions.append(exporter)
+            metrics_address = exporter.address
+        if serves_clients:
+            shell.login_checker = Authenticator(shell.tell)
+        restored = _open_files(shell, peer, incarnation, config, secret)
+    except (OSError, ConfigError, StoreError, OutputError):
+        await shell.stop()
+        raise
+    join = Join(incarnation, host, lane_port, clients_connect_to, os.getpid(), metrics_address, mqtt_address)
+    role = Role(peer, join, machine, config, measures)
+    shell.handler = role
+    if restored is not None:
+        shell.perform(role.handle(restored))
+    any_incarnation = 0
+    shell.perform([Connect(Member(*COORDINATOR_PEER, any_incarnation, *coordinator))])
+    return shell, role, clients_connect_to
+
+
+def _named_host(bound: str, lane_host: str) -> str:
+    """Return the host by which clients are sent to a connection point that listens there.
+
+    If that is everywhere, other machines know it by the address that its lanes have. Where those stay on this machine,
+    no better name is known, and clients take the host by which they came.
+    """
+    return lane_host if bound in EVERYWHERE and not is_loopback(lane_host) else bound
+
+
+def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
+    """Return where a connection point listens for clients. known: `host:port` of an earlier incarnation, or ""."""
+    configured = config.client_port
+    if known:
+        host, _, port = known.partition(" ")[0].rpartition(":")
+        return configured.host if configured.host in EVERYWHERE else host, int(port)
+    return configured.host, configured.port + slot if configured.port else 0
+
+
+class MqttPort(NamedTuple):
+    """Where a connection point listens for MQTT clients. or_any: on any free port if this one is taken."""
+
+    host: str
+    port: int
+    or_any: bool
+
+
+def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
+    """Return where a connection point listens for MQTT clients; None for nowhere. known: as `start_role` has it."""
+    settings, configured = config.mqtt, config.client_port
+    if not settings.enabled:
+        return None
+    former = known.partition(" ")[2]
+    if former:
+        return MqttPort(*_client_port(slot, config, former), or_any=settings.port is None)
+    if settings.port is not None:
+        return MqttPort(configured.host, settings.port + slot if settings.port else 0, or_any=False)
+    if not is_loopback(configured.host):
+        return None
+    port = MQTT_PORT + slot
+    if configured.port and 0 <= port - configured.port < SLOTS:
+        port = 0  # it belongs to the clients of a connection point, which may not be up yet
+    return MqttPort(configured.host, port, or_any=True)
+
+
+def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
+    """Give a slice what writes its files; return what the machine needs to know of what is in them, if it has any.
+
+    Raises: as `start_role`.
+    """
+    if peer.layer == CONNECTION_POINT:
+        return _open_sessions(shell, peer.slot, config)
+    if peer.layer == EXIT_POINT and config.output.path is not None:
+        return _open_output(shell, peer.slot, incarnation, config, secret)
+    return None
+
+
+def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
+    """Give a connection point its store; return the durable sessions and valid publications in it. Raises StoreError.
+
+    The store's file is made when there is something to write.
+    """
+    path = sessions_path(config.directory, slot)
+    letters = DeadLetters(dead_letters_path(config.directory, slot), config.durable.dead_letter_bytes)
+
+    def opens() -> SessionStore:
+        return SessionStore(path, letters)
+
+    store = opens() if path.exists() else None
+    memory = Recovered([], [], [], []) if store is None else store.read()
+    restored = JournalRestored(memory, time.time_ns() // 1000)
+    shell.session_writer = Writer(
+        store, opens, stored=shell.stored, failed=shell.store_failed, waits=shell.disk_wait, directory=config.directory
+    )
+    return restored
+
+
+def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
+    """Give an exit point the writer of its matched output; return how far each publisher is written.
+
+    Raises: OutputError, OSError.
+    """
+    from actors.storage.output_writer import OutputWriter  # needs pyarrow
+    from cluster.output.manifest import Claim
+
+    claim = Claim(hashlib.sha256(secret).hexdigest()[:16], incarnation)
+    output = OutputWriter(config, slot, claim, tell=shell.tell, failed=shell.store_failed)
+    shell.output = output
+    return output.marks()
+
+
+def _series(role: Role, shell: Shell) -> Iterator[Series]:
+    measures = role.measures
+    assert measures is not None, f"{role.peer} measures nothing"
+    return series_of(*role.peer, role.gauges() | shell.clients.gauges() | measures.totals(), measures.histograms())

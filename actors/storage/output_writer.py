@@ -1,0 +1,344 @@
+"""Runs an exit point's writer of matched output: the appends in the machine's turn, everything slow in two threads.
+
+    sync   when somebody asked for it: one fdatasync for all appends so far, then Stored; what comes meanwhile shares
+           the next one (group commit)
+    seal   every fraction of a second: closes a write-ahead file that is due, seals, merges, removes, adopts
+
+Where there is no room an append comes to nothing and the machine is told; sealing waits and tries again. Any other
+trouble of the disk ends the process: another incarnation takes over from what is on disk.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import pyarrow as pa
+
+from actors.supervision.succession import UNSUPPORTED
+from cluster.clock import SteadyClock
+from cluster.config import Config
+from cluster.messages import (
+    AdoptOutput,
+    AppendOutput,
+    Event,
+    Instruction,
+    NameOutputClients,
+    NotStored,
+    OutputMarks,
+    OutputSealed,
+    OutputState,
+    ReadOutput,
+    SealOutput,
+    Stored,
+)
+from cluster.output.adopting import adopt, join, seal_ended
+from cluster.output.disk import Disk, LocalDisk, open_disk
+from cluster.output.errors import OutputError
+from cluster.output.manifest import Claim, slot_folder
+from cluster.output.rows import Row, table_of
+from cluster.output.segments import encode_segment
+from cluster.output.slot_writer import SlotWriter, no_room
+from cluster.output.tidying import TidySettings
+from cluster.output.write_ahead import read_marks
+
+STEP_S = 0.2
+"""Between two looks of the sealing thread at what is due."""
+TIDY_S = 5.0
+"""Between two looks at what may be merged or removed, where nothing is sealed."""
+FULL_S = 1.0
+"""Until sealing is tried again where there was no room."""
+
+log = logging.getLogger("kittiwake")
+
+
+def output_places(config: Config) -> tuple[Disk, LocalDisk]:
+    """Return where segments are, and where write-ahead files are: the same for a local path.
+
+    Raises: OutputError for a place that cannot be opened.
+    """
+    path = config.output.path
+    assert path is not None, "no output is configured"
+    if "://" not in path:
+        disk = LocalDisk(config.directory / Path(path).expanduser())
+        return disk, disk
+    try:
+        return open_disk(path), LocalDisk(config.directory / "output")
+    except (ValueError, ImportError, OSError) as error:
+        raise OutputError(f"cannot be opened: {error}", file=path) from error
+
+
+def tidy_settings(config: Config) -> TidySettings:
+    """Return what the configuration says of merging and removing."""
+    output = config.output
+    return TidySettings(
+        output.compact_below_bytes,
+        output.compact_to_bytes,
+        output.retention_age_s,
+        output.retention_bytes,
+        output.grace_s,
+    )
+
+
+def join_output(config: Config) -> ExitStack:
+    """Keep readers from sealing the matched output until the returned hold is closed. Raises: OutputError.
+
+    Each exit point has such a hold. This one covers the time between the death of one and the start of the next.
+    """
+    try:
+        return join(output_places(config)[1])
+    except OSError as error:
+        reason = error.strerror or str(error)
+        if error.errno in UNSUPPORTED:
+            reason += ": the data directory must be on a file system that has locks"
+        raise OutputError(reason, file=f"output.path {config.output.path}") from error
+
+
+def seal_output(config: Config, wait_s: float) -> None:
+    """Seal the rows that exit points have left which were killed, or could not finish in time.
+
+    wait_s: how long to wait for the last exit point to end.
+    """
+    done = seal_ended(*output_places(config), wait_s)
+    if done.running:
+        log.warning("matched output: a process of the cluster still runs, so what is left is not sealed")
+    for slot, reason in done.failed.items():
+        log.warning("matched output of slot %d: not all is sealed: %s", slot, reason)
+
+
+class OutputWriter:
+    """Writes the matched output of one exit point.
+
+    tell:   called in any thread with events for the machine.
+    failed: called once, in any thread, with the error that ends the writer.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        slot: int,
+        claim: Claim,
+        *,
+        tell: Callable[[Event], None],
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        """Take over the slot's log. Raises: OutputError, OSError."""
+        self._config = config.output
+        self._claim = claim
+        self._tell = tell
+        self._failed = failed
+        self._disk, self._local = output_places(config)
+        self._holds = join(self._local)
+        try:
+            owner = self._local.owned(f"{slot_folder(slot)}/owner")
+            if owner is not None:  # None: the former incarnation has not quite ended
+                self._holds.enter_context(owner)
+            self._writer = SlotWriter(self._disk, self._local, slot, claim, tidy_settings(config))
+        except BaseException:
+            self._holds.close()
+            raise
+        # The first use of pyarrow loads more of it: that is done here, where nobody waits.
+        encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
+        self._wake_sync = threading.Event()
+        self._wake_seal = threading.Event()
+        self._wanted = 0
+        self._number = 0
+        self._gathered: list[AppendOutput] = []
+        self._errors = 0
+        self._full = False
+        self._state = OutputState(0, 0, 0, 0, False, 0)
+        newest_s = max(
+            (one.time_last_us / 1e6 for one in self._writer.log.manifest.segments.values()), default=math.inf
+        )
+        self._clock, self._read_s = SteadyClock(min(time.time(), newest_s)), time.monotonic()
+        self._stopping = False
+        self._seal_asked = False
+        self._adopt: tuple[int, ...] | None = None
+        self._threads = [
+            threading.Thread(target=self._guarded, args=(work,), name=name, daemon=True)
+            for name, work in (("output sync", self._sync_loop), ("output seal", self._seal_loop))
+        ]
+        for thread in self._threads:
+            thread.start()
+
+    def marks(self) -> OutputMarks:
+        """Return what all slots' logs hold now."""
+        return OutputMarks(read_marks(self._local, self._disk))
+
+    # In the machine's turn ---------------------------------------------------------------------------------------
+
+    def perform(self, instruction: Instruction) -> None:
+        """Carry out an instruction; appends wait for `flush`, or any other one. Raises: what ends the writer."""
+        if isinstance(instruction, AppendOutput):
+            self._gathered.append(instruction)
+            return
+        self.flush()
+        match instruction:
+            case NameOutputClients(names, ended):
+                self._writer.name_clients(names, ended)
+            case ReadOutput():
+                self._writer.sync()
+                self._tell(self.marks())
+            case SealOutput():
+                self._seal_asked = True
+                self._wake_seal.set()
+            case AdoptOutput(slots):
+                self._adopt = slots
+                self._wake_seal.set()
+
+    def flush(self) -> None:
+        """Write the gathered appends, before any message about them is sent. Raises: the error that ends the writer."""
+        batch, self._gathered = self._gathered, []
+        if not batch:
+            return
+        try:
+            self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
+        except OSError as error:
+            if not no_room(error):
+                raise
+            self._errors += 1
+            self._full = True
+            reason = f"overloaded: not in the matched output, {error.strerror or error}"
+            for one in batch:
+                self._tell(NotStored(one.number, one.matched.rows, reason))
+            return
+        self._number = batch[-1].number
+        self._full = False
+        wanted = [one.number for one in batch if one.sync]
+        if wanted:
+            self._wanted = wanted[-1]
+            self._wake_sync.set()
+
+    def close(self) -> None:
+        """Seal what there is, end the threads, let go of the files."""
+        self.flush()
+        self._stopping = True
+        self._wake_sync.set()
+        self._wake_seal.set()
+        for thread in self._threads:
+            if thread is not threading.current_thread():
+                thread.join()
+        self._writer.close()
+        self._holds.close()
+
+    # In threads of its own ---------------------------------------------------------------------------------------
+
+    def _guarded(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except BaseException as error:
+            self._failed(error)
+
+    def _sync_loop(self) -> None:
+        told = 0
+        while not self._stopping:
+            self._wake_sync.wait()
+            self._wake_sync.clear()
+            wanted, number = self._wanted, self._number
+            if wanted > told:
+                self._writer.sync()
+                told = number
+                self._tell(Stored(number))
+
+    def _seal_loop(self) -> None:
+        rotated_s = time.monotonic()
+        tidied_s = rotated_s
+        while True:
+            self._wake_seal.wait(STEP_S)
+            self._wake_seal.clear()
+            stopping, asked = self._stopping, self._seal_asked
+            now_s = time.monotonic()
+            large = self._writer.open_bytes >= self._config.segment_bytes
+            due = large or asked or stopping or now_s - rotated_s >= self._config.segment_age_s
+            try:
+                full = self._rotate() if due else None
+                if due and full is None:
+                    rotated_s = now_s
+                # Without room too: it frees the write-ahead file, and segments may be on another disk.
+                sealed = self._writer.seal_all(self._breathe)
+                if full is not None:
+                    raise full
+                self._full = self._full and not sealed
+                if asked:
+                    self._seal_asked = False
+                    self._tell(OutputSealed())
+                if not stopping:
+                    if sealed or now_s - tidied_s >= TIDY_S:
+                        tidied_s = now_s
+                        self._tidy()
+                    self._adopt_left()
+            except OSError as error:
+                if not no_room(error):
+                    raise
+                self._errors += 1
+                self._full = True
+                log.warning("matched output: %s; trying again in %g s", error, FULL_S)
+                if not stopping:
+                    time.sleep(FULL_S)
+            self._tell_state()
+            if stopping:
+                return
+
+    def _rotate(self) -> OSError | None:
+        """Close the write-ahead file and begin another; return the error where there is no room for it."""
+        try:
+            self._writer.rotate()
+        except OSError as error:
+            if no_room(error):
+                return error
+            raise
+        return None
+
+    def _breathe(self) -> None:
+        """Let the machine's thread run, and close the write-ahead file if that has filled it."""
+        time.sleep(0)
+        if self._writer.open_bytes >= self._config.segment_bytes:
+            self._rotate()
+
+    def _time_s(self) -> float:
+        """Return the time for the age of rows. A clock that was just set is not believed: removal is for good."""
+        before_s, self._read_s = self._read_s, time.monotonic()
+        return self._clock.read(time.time(), self._read_s - before_s)
+
+    def _tidy(self) -> None:
+        tidying = self._writer.tidying
+        known, merged = set(tidying.left), tidying.merged
+        tidying.step(self._time_s())
+        if tidying.merged > merged:
+            give_memory_back()
+        for path, reason in tidying.left.items():
+            if path not in known:
+                log.warning("matched output: %s is left as it is, and not merged: %s", path, reason)
+
+    def _tell_state(self) -> None:
+        writer = self._writer
+        pending = max(writer.next - writer.log.manifest.next, 0)
+        sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
+        state = OutputState(*sealed, self._errors, self._full, pending)
+        if state != self._state:
+            self._state = state
+            self._tell(state)
+
+    def _adopt_left(self) -> None:
+        slots, self._adopt = self._adopt, None
+        if slots is not None:
+            for slot, reason in adopt(self._disk, self._local, self._claim.run, slots).failed.items():
+                log.warning("matched output of slot %d, which nobody plays: %s", slot, reason)
+
+
+def give_memory_back() -> None:
+    """Have the system take back what merging has used.
+
+    pyarrow's memory pool and the C library keep it for the next time, each thread its own: an exit point would have
+    twice its memory after an hour, of which it uses nothing between two merges.
+    """
+    pa.default_memory_pool().release_unused()
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc alone has it
+    if trim is not None:
+        trim(0)

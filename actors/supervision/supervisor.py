@@ -1,0 +1,231 @@
+"""Starts and ends the processes of slices, as Ray actors, when the coordinator asks for it; and keeps its memory.
+
+An actor is detached and named `layer-slot-incarnation`, so that it runs on whoever made it ends. Calls to Ray block and
+take milliseconds or, on a cluster without room, long: they are made on other threads than the coordinator's loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from pathlib import Path
+from typing import Any
+
+from actors.runtime.shell import Shell
+from actors.storage.database import StoreError
+from actors.storage.full_disk import is_disk_full
+from actors.storage.store import CoordinatorStore
+from actors.supervision.spares import PREFIX, Spares, call
+from cluster.messages import Died, Loads, Peer, SpawnFailed
+
+STOP_S = 20.0
+"""How long an actor may take to close its ports, and an exit point to seal what it has written, before it is killed."""
+
+LOADING_S, LEAST_S = 5.0, 0.1
+"""How often to look whether a process gets on with loading, and how much processor time it must have used since then: a
+process that hangs uses less."""
+
+log = logging.getLogger("kittiwake")
+deaths = logging.getLogger("kittiwake.deaths")
+"""A logger of its own, as `kittiwake up` hides its lines and reports deaths itself."""
+
+
+def actor_name(peer: Peer, incarnation: int) -> str:
+    """Return the name that Ray knows a process by."""
+    return f"{peer.layer}-{peer.slot}-{incarnation}"
+
+
+class RaySupervisor:
+    """See `actors.runtime.performers.Supervisor`. make: returns a new actor of this name; it blocks. start: calls its `start`.
+
+    host:     where this process runs; others can be killed by their number on the same one only.
+    spares:   processes that wait to become a slice.
+    failures: what could not be started, or has died, and why; the newest last.
+    loaded:   rises whenever a process is seen to get on with loading.
+    """
+
+    def __init__(
+        self,
+        shell: Shell,
+        store: CoordinatorStore,
+        make: Callable[[str], Any],
+        start: Callable[[Any, Peer, int, str], Coroutine[Any, Any, None]],
+        host: str,
+        spares: Spares,
+    ) -> None:
+        self._shell = shell
+        self._host = host
+        self._spares = spares
+        self._store = store
+        self._make = make
+        self._start = start
+        self._made: dict[tuple[Peer, int], asyncio.Task[Any]] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._ended: set[tuple[Peer, int]] = set()  # killed here; their death is no news
+        self._closed = False
+        self.failures: list[str] = []
+        self.loaded = 0
+
+    def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
+        """Begin to start a process."""
+        if not self._closed:
+            name = actor_name(peer, incarnation)
+            spare = self._take_spare(name)
+            making = self._run(asyncio.to_thread(self._make, name) if spare is None else _returned(spare))
+            self._made[peer, incarnation] = making
+            self._run(self._begin(peer, incarnation, client_address, making))
+
+    def _take_spare(self, name: str) -> Any | None:
+        """Return a spare that is recorded as the process of this name; None if a new process has to be started."""
+        spare = self._spares.take()
+        if spare is None:
+            return None
+        try:
+            self._store.call(name, spare[0])
+        except StoreError as error:
+            if not is_disk_full(error, self._shell.directory):
+                raise
+            log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, error)
+            self._run(asyncio.to_thread(_kill, spare[1]))
+            return None
+        return spare[1]
+
+    def stop(self, peer: Peer, incarnation: int) -> None:
+        """Begin to end a process."""
+        self._run(self._end(peer, incarnation))
+
+    def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
+        """Kill a process that is taken for dead: one that hangs could not answer a request to end."""
+        here = host == self._host
+        if not here or _is_role(pid):  # else it has died already, which `_watch` reports
+            log.warning("%s is taken for dead: process %d on %s is ended", peer, pid, host)
+            self._ended.add((peer, incarnation))
+            if here:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        self._run(self._end(peer, incarnation, patient=False))
+
+    def watch(self, peer: Peer, incarnation: int) -> None:
+        """Report the death of a slice's process that an earlier incarnation of the coordinator has started."""
+        self._run(self._watch(peer, incarnation, self._found(peer, incarnation)))
+
+    async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
+        """Return the spares that an earlier coordinator has left and that are none of these processes."""
+        used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
+        return await asyncio.to_thread(_unused, used)
+
+    def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
+        """Have it on disk on return."""
+        self._store.write(memory, entry)
+
+    async def close(self, processes: Iterable[tuple[Peer, int]]) -> None:
+        """End these processes and start no more."""
+        self._closed = True
+        await self._spares.close()
+        await asyncio.gather(*(self._end(peer, incarnation) for peer, incarnation in processes))
+        self._store.close()
+
+    def _run(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)  # the loop itself holds tasks weakly
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _begin(self, peer: Peer, incarnation: int, client_address: str, making: asyncio.Task[Any]) -> None:
+        try:
+            actor = await making
+            loading = self._run(self._tell_loading(peer, incarnation, actor))
+            try:
+                await self._start(actor, peer, incarnation, client_address)
+            finally:
+                loading.cancel()
+            self._run(self._watch(peer, incarnation, making))
+        except Exception as error:
+            if (peer, incarnation) in self._made:  # else it was stopped while it started
+                reason = str(getattr(error, "cause", None) or error).partition("\n")[0]  # Ray tells long stories
+                log.warning("%s did not start: %s", peer, reason)
+                self.failures.append(f"{peer}: {reason}")
+                self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
+
+    async def _tell_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
+        """Report Loads as long as the process gets on with loading, which takes minutes on a very busy machine."""
+        before_s = 0.0
+        while True:
+            await asyncio.sleep(LOADING_S)
+            try:
+                used_s = await call(actor.used_s)
+            except Exception as error:  # its start will say why
+                log.debug("%s does not say how far it is: %s", peer, error)
+                return
+            if used_s - before_s > LEAST_S:
+                before_s = used_s
+                self.loaded += 1
+                self._shell.dispatch(Loads(peer, incarnation))
+
+    async def _watch(self, peer: Peer, incarnation: int, actor: Awaitable[Any]) -> None:
+        try:
+            await call((await actor).last)
+        except Exception as error:
+            if not self._closed:
+                reason = str(error).partition("\n")[0]
+                if (peer, incarnation) not in self._ended:
+                    deaths.warning("%s has died: %s", peer, reason)
+                    self.failures = [*self.failures[-99:], f"{peer} has died: {reason}"]
+                self._ended.discard((peer, incarnation))
+                self._shell.dispatch(Died(peer, incarnation, reason))
+
+    def _found(self, peer: Peer, incarnation: int) -> Awaitable[Any]:
+        name = actor_name(peer, incarnation)
+        return asyncio.to_thread(_find, self._store.called(name) or name)
+
+    async def _end(self, peer: Peer, incarnation: int, *, patient: bool = True) -> None:
+        making = self._made.pop((peer, incarnation), None)
+        try:
+            actor = await (making or self._found(peer, incarnation))
+        except Exception as error:
+            log.debug("%s was not there to be stopped: %s", peer, error)
+            return
+        if patient:
+            with contextlib.suppress(Exception):  # it may be dead, or busy
+                await asyncio.wait_for(call(actor.stop), STOP_S)
+        with contextlib.suppress(Exception):
+            await asyncio.to_thread(_kill, actor)
+
+
+def _is_role(pid: int) -> bool:
+    """Tell whether the process with this number is a role's; numbers are given again."""
+    try:
+        return b"RoleActor" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+
+
+async def _returned(actor: Any) -> Any:
+    return actor
+
+
+def _unused(used: set[str | None]) -> list[tuple[str, Any]]:
+    import ray
+
+    found = []
+    for name in ray.util.list_named_actors():
+        if name.startswith(PREFIX) and name not in used:
+            with contextlib.suppress(Exception):  # it has died meanwhile
+                found.append((name, ray.get_actor(name)))
+    return found
+
+
+def _find(name: str) -> Any:
+    import ray
+
+    return ray.get_actor(name)
+
+
+def _kill(actor: Any) -> None:
+    import ray
+
+    ray.kill(actor)

@@ -1,0 +1,52 @@
+"""The time of a quantity's newest reading, which one sensor with a wrong clock cannot move.
+
+The clock follows the readings forward. A station dissents when its series starts again far behind the clock, or when
+its reading is far ahead of both the clock and the cluster's own time. That is a wrong clock if few stations do it, and
+a replay that starts again if most do. So the clock jumps only when more stations agree on another time than on its own.
+"""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Mapping
+
+from actors.web.portal.series import HOUR_S, RESTART_S, StationSeries
+
+CURRENT_S = 24 * HOUR_S
+"""Readings that are at most this far apart agree on the time."""
+
+
+class CityClock:
+    """The clock of the stations in `series`, which the caller changes."""
+
+    def __init__(self, series: Mapping[str, StationSeries]) -> None:
+        self.time_s: float | None = None
+        """The time that the map shows, in seconds; None before the first reading."""
+        self._series = series
+        self._dissenters: set[str] = set()
+
+    def take(self, series: StationSeries, accepted_s: float, *, started_again: bool) -> None:
+        """Follow a station's new newest reading, which the cluster accepted at `accepted_s`."""
+        time_s = series.newest.time_s
+        clock_s = time_s if self.time_s is None else self.time_s
+        may_be_right = started_again or series.name in self._dissenters or clock_s > accepted_s + CURRENT_S
+        if (may_be_right and time_s < clock_s - RESTART_S) or time_s > max(clock_s, accepted_s) + CURRENT_S:
+            self._dissenters.add(series.name)
+        else:
+            self._dissenters.discard(series.name)
+            self.time_s = max(clock_s, time_s)
+
+    def vote(self) -> None:
+        """Jump to the dissenters' time if they are the majority. Only stations with an open subscription vote."""
+        if not self._dissenters or self.time_s is None:
+            return
+        times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}
+        self._dissenters &= times.keys()
+        if not self._dissenters:
+            return
+        proposed_s = statistics.median_low(times[name] for name in self._dissenters)
+        against = {name for name in self._dissenters if abs(times[name] - proposed_s) <= CURRENT_S}
+        current = {name for name, time_s in times.items() if abs(time_s - self.time_s) <= CURRENT_S}
+        if len(against) > len(current - self._dissenters):
+            self.time_s = max(times[name] for name in against)
+            self._dissenters -= against

@@ -1,0 +1,94 @@
+"""All stations that measure one quantity. Every picture of that quantity is cut from them, so pictures agree."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+
+from actors.web.portal.city_clock import CityClock
+from actors.web.portal.series import HoursNeeded, Measurement, StationRow, StationSeries
+
+STATIONS_MAX = 5_000
+"""Of one quantity; one more displaces the station that was heard longest ago."""
+NAME_CHARACTERS_MAX = 256
+"""A station with a longer name is not shown."""
+
+
+class Stations:
+    """The series of one quantity, by station.
+
+    rows:    each station as of the last call of `take_changes`.
+    crowded: whether a station was displaced.
+    """
+
+    def __init__(self, needed: HoursNeeded) -> None:
+        self.series: OrderedDict[str, StationSeries] = OrderedDict()
+        self.rows: dict[str, StationRow] = {}
+        self.crowded = False
+        self._clock = CityClock(self.series)
+        self._needed = needed
+        self._touched: dict[str, None] = {}
+
+    def take(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
+        """Take a reading from a subscription, as `StationSeries.take`."""
+        series = self._touch(name, reading)
+        if series is not None:
+            self.series.move_to_end(name)
+            before_s = series.newest.time_s
+            series.take(reading, publisher, accepted_s)
+            if series.newest is reading:
+                self._clock.take(series, accepted_s, started_again=reading.time_s < before_s)
+
+    def fill(self, name: str, readings: Sequence[Measurement]) -> None:
+        """Take a station's readings from the history, oldest first."""
+        series = self._touch(name, readings[-1])
+        if series is not None:
+            series.fill(readings)
+
+    def forget(self) -> None:
+        """Remove all stations."""
+        self.series.clear()
+        self._touched = dict.fromkeys(self.rows)
+        self._clock, self.crowded = CityClock(self.series), False
+
+    @property
+    def clock_s(self) -> float | None:
+        """The time of the newest reading, as `CityClock` finds it; None before the first."""
+        return self._clock.time_s
+
+    @property
+    def is_live(self) -> bool:
+        """Whether an open subscription has brought the newest reading of any station."""
+        return any(series.publisher is not None for series in reversed(self.series.values()))
+
+    def take_changes(self) -> dict[str, StationRow | None]:
+        """Bring `rows` up to date and return those that have changed; None for a station that was removed."""
+        if self._touched and self.series:
+            self._clock.vote()
+            if not self.is_live:
+                self._clock.time_s = max(series.newest.time_s for series in self.series.values())
+        changes: dict[str, StationRow | None] = {}
+        for name in self._touched:
+            if name not in self.series:
+                del self.rows[name]
+                changes[name] = None
+            elif (row := self.series[name].row(self._needed)) != self.rows.get(name):
+                changes[name] = self.rows[name] = row
+        self._touched.clear()
+        return changes
+
+    def _touch(self, name: str, first: Measurement) -> StationSeries | None:
+        """Return the series of a station that is about to change; a new station begins with `first`."""
+        if name not in self.series:
+            if len(name) > NAME_CHARACTERS_MAX:
+                return None
+            if len(self.series) >= STATIONS_MAX:
+                displaced, _ = self.series.popitem(last=False)
+                self.crowded = True
+                if displaced in self.rows:
+                    self._touched[displaced] = None
+                else:
+                    del self._touched[displaced]
+            self.series[name] = StationSeries(name, first)
+        self._touched[name] = None
+        return self.series[name]

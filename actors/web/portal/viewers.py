@@ -1,0 +1,176 @@
+"""Who looks at which picture, and which frames each viewer is due.
+
+    -> {"ask": 7, "quantity": "no2", "area": [40.38, -3.75, 40.45, -3.65]}
+    <- {"ask": 7, "picture": 12}       then that picture's frames (`picture.py`)
+    <- {"status": {...}}
+
+A viewer keeps its old picture, with all updates, until the new one is whole. So a map is never empty, frozen or mixed
+while a question changes. The shell keeps one subscription for each entry of `Portal.pictures`, and calls `frames_for`
+whenever a viewer's socket has room.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+import msgspec
+
+from actors.web.portal.picture import Picture
+from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.series import HoursNeeded
+from actors.web.portal.stations import Stations
+from cluster.config import WebSettings
+from cluster.errors import RefusedError
+
+PICTURES_MAX = 200
+"""With so many pictures open, a new area gets the picture of the whole city, which the browser cuts."""
+LINGER_MS = 30_000
+"""How long a picture stays open without a viewer."""
+QUESTIONS_PER_S = 10
+
+
+class _Ask(msgspec.Struct, forbid_unknown_fields=True):
+    ask: int
+    quantity: str
+    area: Area | None = None
+
+
+@dataclass(eq=False, slots=True)
+class Viewer:
+    """One open page.
+
+    shown, version, status: what it was sent last. asked: the number of its unanswered question, and the picture for it.
+    paid_until_ms: each question moves this on by its share of a second; more than a second ahead is too many.
+    """
+
+    address: str
+    shown: Picture | None = None
+    version: int | None = None
+    status: bytes = b""
+    asked: tuple[int, Picture] | None = None
+    paid_until_ms: int = 0
+
+
+class Portal:
+    """The viewers of one web process, their pictures, and the stations of each quantity (`city`)."""
+
+    def __init__(self, settings: WebSettings, quantities: Iterable[str], needed: HoursNeeded) -> None:
+        self.needed = needed
+        self.city = {quantity: Stations(needed) for quantity in quantities}
+        self.pictures: dict[MapQuestion, Picture] = {}
+        self._settings = settings
+        self._viewers: set[Viewer] = set()
+        self._addresses: Counter[str] = Counter()
+        self._numbers = itertools.count(1)
+        self._status = b""
+        self._completed: dict[Picture, bool] = {}
+
+    def join(self, address: str) -> Viewer:
+        """Admit a viewer. Raises RefusedError beyond the limits of the settings."""
+        most, most_here = self._settings.viewers, self._settings.viewers_per_address
+        if len(self._viewers) >= most:
+            raise RefusedError(f"the page has its limit of {most} viewers", code="limit")
+        if self._addresses[address] >= most_here:
+            raise RefusedError(f"the page has its limit of {most_here} viewers from your address", code="limit")
+        self._addresses[address] += 1
+        self._viewers.add(viewer := Viewer(address))
+        return viewer
+
+    def leave(self, viewer: Viewer) -> None:
+        """Forget a viewer whose socket has closed."""
+        self._viewers.remove(viewer)
+        self._addresses[viewer.address] -= 1
+        if not self._addresses[viewer.address]:
+            del self._addresses[viewer.address]
+
+    def ask(self, viewer: Viewer, frame: str | bytes, now_ms: int) -> None:
+        """Take a viewer's question. Raises RefusedError for a frame that is none, or one too many."""
+        viewer.paid_until_ms = max(viewer.paid_until_ms, now_ms) + 1000 // QUESTIONS_PER_S
+        if viewer.paid_until_ms > now_ms + 1000:
+            raise RefusedError(f"more than {QUESTIONS_PER_S} questions a second", code="limit")
+        try:
+            ask = msgspec.json.decode(frame, type=_Ask)
+            if ask.area is not None:
+                ask.area.check()
+        except (msgspec.DecodeError, ValueError) as error:
+            raise RefusedError(f"not a question: {error}", code="malformed") from error
+        if ask.quantity not in self.city:
+            raise RefusedError(f"the page does not offer the quantity {ask.quantity!r}", code="unknown")
+        question = MapQuestion(ask.quantity, None if ask.area is None else ask.area.widened())
+        if question not in self.pictures and len(self.pictures) >= PICTURES_MAX:
+            question = MapQuestion(ask.quantity)
+        if question not in self.pictures:
+            self.pictures[question] = Picture(next(self._numbers), question, self.city, now_ms)
+        viewer.asked = ask.ask, self.pictures[question]
+
+    def complete(self, picture: Picture, *, refused: bool = False) -> None:
+        """Have a picture shown from the next refresh on. refused: the cluster has not accepted its subscription."""
+        self._completed[picture] = refused
+
+    def forget_readings(self) -> None:
+        """Take all stations off all pictures."""
+        for quantity, stations in self.city.items():
+            stations.forget()
+            removed = stations.take_changes()
+            for question, picture in self.pictures.items():
+                if question.quantity == quantity:
+                    picture.update(removed)
+                    picture.resend()
+
+    def set_status(self, status: Mapping[str, object]) -> None:
+        """Replace the status that every viewer is sent."""
+        self._status = msgspec.json.encode({"status": status})
+
+    def refresh(self, now_ms: int) -> list[Viewer]:
+        """Bring the pictures up to date and close unused ones; return the viewers who are due a frame."""
+        changes = {quantity: stations.take_changes() for quantity, stations in self.city.items()}
+        while self._completed:
+            picture, refused = self._completed.popitem()
+            picture.whole, picture.refused = True, refused
+        for viewer in self._viewers:
+            if viewer.shown is not None:
+                viewer.shown.wanted_ms = now_ms
+            if viewer.asked is not None:
+                viewer.asked[1].wanted_ms = now_ms
+        for question, picture in list(self.pictures.items()):
+            if now_ms - picture.wanted_ms > LINGER_MS:
+                self._close(question)
+            else:
+                picture.update(changes[question.quantity])
+        return [viewer for viewer in self._viewers if self._is_due(viewer)]
+
+    def frames_for(self, viewer: Viewer) -> list[bytes]:
+        """Return the frames that bring a viewer up to date, at most three, and count them as sent."""
+        frames = []
+        if viewer.status != self._status:
+            viewer.status = self._status
+            frames.append(self._status)
+        if viewer.asked is not None and viewer.asked[1].whole:
+            number, viewer.shown = viewer.asked
+            viewer.asked = viewer.version = None
+            frames.append(msgspec.json.encode({"ask": number, "picture": viewer.shown.number}))
+        if viewer.shown is not None and viewer.version != viewer.shown.version:
+            frames.append(viewer.shown.frame_after(viewer.version))
+            viewer.version = viewer.shown.version
+        return frames
+
+    def _is_due(self, viewer: Viewer) -> bool:
+        return (
+            viewer.status != self._status
+            or (viewer.asked is not None and viewer.asked[1].whole)
+            or (viewer.shown is not None and viewer.version != viewer.shown.version)
+        )
+
+    def _close(self, question: MapQuestion) -> None:
+        """Remove a picture, and mark the stations that no other one covers as not followed."""
+        del self.pictures[question]
+        if MapQuestion(question.quantity) in self.pictures:
+            return
+        remaining = [other for other in self.pictures if other.quantity == question.quantity]
+        for series in self.city[question.quantity].series.values():
+            place = series.newest.latitude, series.newest.longitude
+            if question.covers(*place) and not any(other.covers(*place) for other in remaining):
+                series.publisher = None

@@ -1,0 +1,93 @@
+"""Which reads of clients wait for a batch, and which go to the machine at once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from actors.listener.gathering import MANY_READS, SMALL_BYTES, TURN_BYTES, TURN_READS, Gathering
+from cluster.messages import ClientBytes, ClientReads
+from tests.unit.conversation import conversation
+
+NOW_US = 10_000_000
+
+
+async def busy(wait_ms=1):
+    """Return a gathering with 400 clients, of which the last ones have just sent something, and its events."""
+    events = []
+    gathering = Gathering(events.append)
+    gathering.wait_ms = wait_ms
+    for number in range(400):
+        gathering.take(ClientBytes(number, b"login", 0))
+    for number in range(399 - MANY_READS, 400):
+        gathering.take(ClientBytes(number, b"reading", NOW_US))
+    await asyncio.sleep(0.002)  # the loop runs timers in the order of their times
+    events.clear()
+    return gathering, events
+
+
+@conversation
+async def test_sporadic_reads_come_as_a_batch_when_their_time_is_over():
+    gathering, events = await busy()
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(3)]
+    for read in reads:
+        gathering.take(read)
+    assert not events
+    await asyncio.sleep(0.002)
+    assert events == [ClientReads(reads)]
+
+
+@conversation
+async def test_a_burst_comes_without_the_wait_and_a_portion_in_each_turn():
+    gathering, events = await busy()
+    gathering.wait_ms = 100_000
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(TURN_READS + 2)]
+    for read in reads:
+        gathering.take(read)
+    await asyncio.sleep(0)
+    assert events == [ClientReads(reads[:-2])]
+    await asyncio.sleep(0)
+    assert events[1:] == [ClientReads(reads[-2:])]
+
+
+@conversation
+async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded_in_bytes():
+    gathering, events = await busy()
+    for data in (b"a" * 100, b"b" * 100):
+        for number in range(300):
+            gathering.take(ClientBytes(number, data, NOW_US))
+    assert not events
+    for _ in range(2):
+        await asyncio.sleep(0)
+    joined = [ClientBytes(number, b"a" * 100 + b"b" * 100, NOW_US) for number in range(300)]
+    assert events == [ClientReads(joined[: TURN_BYTES // 200]), ClientReads(joined[TURN_BYTES // 200 :])]
+
+
+@pytest.mark.parametrize(
+    ("wait_ms", "read"),
+    [
+        pytest.param(1, ClientBytes(0, bytes(SMALL_BYTES + 1), NOW_US), id="large"),
+        pytest.param(1, ClientBytes(399, b"next", NOW_US + 5000), id="soon after its last"),
+        pytest.param(1, ClientBytes(400, b"login", NOW_US), id="its first"),
+        pytest.param(1, ClientBytes(0, b"reading", NOW_US + 200_000), id="quiet again"),
+        pytest.param(1, ClientBytes(0, b"reading", NOW_US - 1_000_000), id="the clock was set back"),
+        pytest.param(0, ClientBytes(0, b"reading", NOW_US), id="switched off"),
+    ],
+)
+@conversation
+async def test_other_reads_do_not_wait(wait_ms, read):
+    gathering, events = await busy(wait_ms)
+    gathering.take(read)
+    assert events == [read]
+
+
+@conversation
+async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_end():
+    gathering, events = await busy()
+    reads = [ClientBytes(0, b"first", NOW_US), ClientBytes(0, b"second", NOW_US), ClientBytes(1, b"last", NOW_US)]
+    for read in reads:
+        gathering.take(read)
+    gathering.closed(1)
+    await asyncio.sleep(0.002)
+    assert events == reads

@@ -1,0 +1,134 @@
+"""A station's newest reading, running means and crossings, against plain evaluation."""
+
+import math
+import random
+from statistics import fmean
+
+import pytest
+
+from actors.web.portal import stations as module
+from actors.web.portal.series import Measurement
+from actors.web.portal.stations import Stations
+
+NEEDED = {1: 1, 8: 6, 24: 18}
+RUN, OTHER_RUN = ("city", 1), ("city", 2)
+
+
+def at(hour, value):
+    return Measurement(3600 * hour, value, 40.4, -3.7)
+
+
+def shown(stations, name="a"):
+    stations.take_changes()
+    return stations.rows[name]
+
+
+def plain_mean(readings, last, hours):
+    by_hour = [[one.value for one in readings if math.ceil(one.time_s / 3600) == last - back] for back in range(hours)]
+    means = [fmean(values) for values in by_hour if values]
+    return pytest.approx(fmean(means), rel=1e-5) if len(means) >= NEEDED[hours] else None
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_means_count_each_reading_once_however_often_and_by_whichever_way_it_comes(seed):
+    rng = random.Random(seed)
+    per_hour = rng.choice([1, 4])
+    readings = [at(step / per_hour, rng.uniform(0, 99)) for step in range(70 * per_hour) if rng.random() < 0.8]
+    stations = Stations(NEEDED)
+    stored = rng.randrange(1, 40)
+    stations.fill("a", readings[:stored])
+    for count in range(stored, len(readings) + 1):
+        for index in range(max(0, count - rng.choice([1, 1, 30])), count):
+            stations.take("a", readings[index], RUN, index)
+        if rng.random() < 0.2:
+            stations.fill("a", readings[: rng.randint(1, count)])
+        row, known = shown(stations), readings[:count]
+        last = math.ceil(known[-1].time_s / 3600)
+        assert (row.time_s, row.value) == known[-1][:2]
+        assert (row.mean_8_hours, row.mean_24_hours) == (plain_mean(known, last, 8), plain_mean(known, last, 24))
+
+
+def test_a_late_reading_does_not_undo_a_newer_one_and_a_correction_does():
+    stations = Stations({8: 1, 24: 1})
+    for accepted_s, (reading, run) in enumerate([(at(100, 8), RUN), (at(5, 1), RUN), (at(99, 2), OTHER_RUN)]):
+        stations.take("a", reading, run, accepted_s)
+    assert shown(stations)[4:7] == (3600, 8, 5)
+    stations.take("a", at(100, 4), RUN, 9)
+    stations.take("a", at(100, 8), RUN, 0)
+    assert shown(stations)[5:7] == (4, 3)
+
+
+def test_a_replay_that_starts_again_wins_over_its_former_run_and_over_the_history():
+    stations = Stations(NEEDED)
+    stations.take("a", at(8000, 12), RUN, 1)
+    stations.take("a", at(1, 1), OTHER_RUN, 2)
+    stations.take("a", at(8000, 12), RUN, 1)
+    stations.fill("a", [at(8000, 12)])
+    stations.fill("b", [at(8000, 12)])
+    assert (shown(stations).value, stations.clock_s) == (1, 3600)
+
+
+def test_a_value_at_the_limit_is_not_above_it():
+    stations = Stations(NEEDED)
+    stations.fill("a", [at(hour, value) for hour, value in enumerate([10, 40, 41, 90, 40, 10])])
+    series = stations.series["a"]
+    assert list(series.crossings(40, 1, NEEDED, 5 * 3600)) == [(2 * 3600, "a", True, 41), (4 * 3600, "a", False, 40)]
+    assert list(series.crossings(40, 1, NEEDED, 40 * 3600)) == []
+
+
+def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):
+    monkeypatch.setattr(module, "STATIONS_MAX", 2)
+    stations = Stations(NEEDED)
+    for names, kept in ((["a", "b", "a", "c", "x" * 257], ["a", "c"]), (["d"], ["c", "d"])):
+        for name in names:
+            stations.take(name, at(1, 1), RUN, 1)
+        changes = stations.take_changes()
+        assert sorted(stations.rows) == kept
+    assert (changes["a"], stations.crowded) == (None, True)
+
+
+NOW, UNSET, FAR_AHEAD = 490_000, 263_000, 1_130_000  # hours: the years 2025, 2000 and 2098
+
+
+def clock_after(stations, names, hour, run, accepted_hour=NOW):
+    for name in names:
+        stations.take(name, at(hour, 1), run, 3600 * accepted_hour)
+    stations.take_changes()
+    return stations.clock_s / 3600
+
+
+@pytest.mark.parametrize("wrong", [UNSET, NOW - 4, FAR_AHEAD])
+def test_one_sensor_with_a_wrong_clock_does_not_move_the_clock_of_the_map(wrong):
+    stations = Stations(NEEDED)
+    assert clock_after(stations, "abcde", NOW, RUN) == NOW
+    for step in range(3):
+        assert clock_after(stations, "a", wrong + step / 4, OTHER_RUN) == NOW
+    assert clock_after(stations, "a", NOW + 1, ("city", 3), NOW + 1) == NOW + 1
+
+
+def test_wrong_clocks_that_disagree_are_no_majority():
+    stations = Stations(NEEDED)
+    clock_after(stations, "abcde", NOW, RUN)
+    clock_after(stations, "ab", UNSET, OTHER_RUN)
+    assert clock_after(stations, "c", FAR_AHEAD, OTHER_RUN) == NOW
+
+
+def test_a_wrong_clock_that_is_heard_first_is_outvoted():
+    stations = Stations(NEEDED)
+    clock_after(stations, "a", FAR_AHEAD, RUN)
+    assert clock_after(stations, "bc", NOW, RUN) == NOW
+
+
+def test_the_clock_goes_back_with_most_stations_and_those_that_ended_long_ago_have_no_vote():
+    stations = Stations(NEEDED)
+    clock_after(stations, "stuvwxyz", 7000, RUN)
+    assert clock_after(stations, "abcde", 8000, RUN) == 8000
+    assert clock_after(stations, "ab", 1, OTHER_RUN) == 8000
+    assert clock_after(stations, "c", 2, OTHER_RUN) == 2
+    assert clock_after(stations, "d", 3, OTHER_RUN) == 3
+
+
+def test_the_first_station_that_is_back_after_an_outage_moves_the_clock():
+    stations = Stations(NEEDED)
+    clock_after(stations, "abcde", NOW - 500, RUN, NOW - 500)
+    assert clock_after(stations, "a", NOW, OTHER_RUN) == NOW

@@ -1,0 +1,132 @@
+"""Viewers and their pictures: sharing, changes of question, slow browsers, limits."""
+
+import json
+import random
+
+import pytest
+
+from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.series import Measurement
+from actors.web.portal.viewers import LINGER_MS, PICTURES_MAX, Portal
+from cluster.config import WebSettings
+from cluster.errors import RefusedError
+from cluster.language import parse
+
+
+def new_portal(**settings):
+    return Portal(WebSettings(**settings), ["no2", "o3"], {1: 1, 8: 6, 24: 18})
+
+
+def ask(quantity="no2", area=None, number=1):
+    return json.dumps({"ask": number, "quantity": quantity, "area": area})
+
+
+class Browser:
+    """Applies frames as the page does, and fails on any that comes out of turn."""
+
+    def __init__(self, portal):
+        self.portal, self.viewer = portal, portal.join("here")
+        self.questions = []
+        self.answered = self.picture = self.rows = None
+
+    def read(self):
+        for frame in map(json.loads, self.portal.frames_for(self.viewer)):
+            if "ask" in frame:
+                self.answered, self.picture, self.rows = frame["ask"], frame["picture"], None
+                continue
+            assert frame["picture"] == self.picture
+            self.rows = {} if "all" in frame else self.rows
+            self.rows |= {row[0]: row[5] for row in frame.get("all", frame.get("new"))}
+            for name in frame.get("gone", []):
+                del self.rows[name]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questions(seed):
+    rng = random.Random(seed)
+    portal = new_portal()
+    browsers = [Browser(portal) for _ in range(4)]
+    truth, completed = {}, set()
+    for step in range(300):
+        now_ms, quantity, browser = 1000 * step, rng.choice(["no2", "o3"]), rng.choice(browsers)
+        name, place = rng.choice("abcdef"), rng.uniform(0, 4)
+        truth[quantity, name] = place, step
+        portal.city[quantity].take(name, Measurement(step, step, place, place), ("city", 1), step)
+        if rng.random() < 0.3:
+            low = rng.randrange(4)
+            area = rng.choice([None, [low, low, low + 1, low + 1]])
+            portal.ask(browser.viewer, ask(quantity, area, len(browser.questions)), now_ms)
+            browser.questions.append((quantity, *((low, low + 1) if area else (0, 4))))
+        for picture in portal.pictures.values():
+            if rng.random() < 0.2:
+                portal.complete(picture)
+                completed.add(picture.number)
+        if rng.random() < 0.01:
+            portal.forget_readings()
+            truth.clear()
+        due = portal.refresh(now_ms)
+        for browser in rng.sample(browsers, 2):
+            if browser.viewer in due:
+                browser.read()
+            if browser.answered is not None:
+                wanted, low, high = browser.questions[browser.answered]
+                assert browser.picture in completed
+                assert browser.rows == {n: v for (q, n), (at, v) in truth.items() if q == wanted and low <= at <= high}
+    for picture in portal.pictures.values():
+        portal.complete(picture)
+    portal.refresh(now_ms)
+    for browser in browsers:
+        browser.read()
+        assert browser.answered == len(browser.questions) - 1
+
+
+def test_similar_areas_share_a_picture_that_closes_after_its_last_viewer_and_lets_the_history_in():
+    portal = new_portal()
+    viewers = [portal.join("here"), portal.join("here")]
+    portal.ask(viewers[0], ask(area=[40.38, -3.74, 40.45, -3.65]), 0)
+    portal.ask(viewers[1], ask(area=[40.39, -3.73, 40.46, -3.64]), 0)
+    stations = portal.city["no2"]
+    stations.take("a", Measurement(1, 1, 40.4, -3.7), ("city", 1), 1)
+    for now_ms, viewer in zip((2 * LINGER_MS, 4 * LINGER_MS), viewers, strict=True):
+        assert len(portal.pictures) == 1
+        portal.leave(viewer)
+        portal.refresh(now_ms)
+    assert not portal.pictures
+    stations.fill("a", [Measurement(2, 7, 40.4, -3.7)])
+    assert stations.take_changes()["a"].value == 7
+
+
+def test_the_filter_of_a_widened_area_matches_the_corners_of_the_area_whatever_the_quantity_is_called():
+    rng = random.Random(1)
+    for _ in range(100):
+        south, west, size = rng.uniform(-90, 90), rng.uniform(-180, 180), 10 ** rng.uniform(-6, 3)
+        area = Area(south, west, min(90, south + size), min(180, west + size))
+        matches = parse(MapQuestion("a` or true", area.widened()).filter("lat", "lon")).matches
+        for lat, lon in (area[:2], area[2:]):
+            assert matches({"a` or true": 1, "lat": lat, "lon": lon})
+            assert not matches({"a": 1, "lat": lat, "lon": lon})
+
+
+def test_beyond_the_limit_of_pictures_new_areas_get_the_whole_city():
+    portal = new_portal()
+    viewer = portal.join("here")
+    for step in range(PICTURES_MAX + 50):
+        portal.ask(viewer, ask(area=[0, step - 180, 1, step - 179]), 100 * step)
+    assert len(portal.pictures) == PICTURES_MAX + 1
+    assert viewer.asked[1].question == MapQuestion("no2")
+
+
+def test_limits_of_viewers_and_of_questions():
+    portal = new_portal(viewers=2, viewers_per_address=1)
+    first = portal.join("a")
+    with pytest.raises(RefusedError, match="1 viewers from your address"):
+        portal.join("a")
+    portal.join("b")
+    with pytest.raises(RefusedError, match="2 viewers"):
+        portal.join("c")
+    portal.leave(first)
+    viewer = portal.join("a")
+    for _ in range(10):
+        portal.ask(viewer, ask(), 5000)
+    with pytest.raises(RefusedError, match="more than 10 questions a second"):
+        portal.ask(viewer, ask(), 5000)

@@ -1,0 +1,26 @@
+"""A shell whose loop runs no timers, as it has too many sockets to read, still ticks and sends."""
+
+import asyncio
+from types import SimpleNamespace
+
+from actors.listener.client_socket import ClientSocket
+from actors.runtime.shell import TICK_OVERDUE_NS, Shell
+from actors.runtime.transport import Identity
+from cluster.messages import CONNECTION_POINT, ClientBytes, Drained, Tick
+
+
+def test_reads_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch):
+    clock, events = SimpleNamespace(now_ns=0), []
+    monkeypatch.setattr("actors.runtime.shell.perf_counter_ns", lambda: clock.now_ns)
+
+    async def scenario():
+        machine = SimpleNamespace(handle=lambda event: events.append(type(event)) or [])
+        shell = Shell(Identity(CONNECTION_POINT, 0, 1), b"secret", machine, failed=events.append)
+        await shell.listen("127.0.0.1")
+        for _ in range(3):
+            clock.now_ns += TICK_OVERDUE_NS * 2 // 3
+            shell.clients.received(ClientSocket(shell.clients), b"reading")
+        await shell.stop()
+
+    asyncio.run(scenario())
+    assert events == [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]

@@ -1,0 +1,190 @@
+"""The Ray that we start: its token, its environment, and that nothing of a start that is broken off is left."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import types
+from pathlib import Path
+
+import pytest
+
+from actors.startup import local_ray as module
+from actors.startup.interrupting import BrokenOff
+from actors.startup.local_ray import end_tree
+from actors.startup.process_table import Listener, listeners
+from bench.process import started_at
+from cluster.errors import KittiwakeError
+
+PARENT = """
+import subprocess, sys, time
+child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
+print(child.pid, flush=True)
+time.sleep(600)
+"""
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_AUTH_MODE", "token")
+    for name in ("RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"):
+        monkeypatch.setenv(name, "")  # to have it back as it was
+        monkeypatch.delenv(name)
+    return tmp_path
+
+
+def test_the_token_is_made_once_and_for_its_owner_alone(home: Path) -> None:
+    module._have_token()
+    path = home / ".ray" / "auth_token"
+    token = path.read_text()
+    assert len(bytes.fromhex(token)) == 32
+    assert path.stat().st_mode & 0o777 == 0o600
+    module._have_token()
+    assert path.read_text() == token
+    assert "RAY_AUTH_TOKEN" not in os.environ
+
+
+def test_without_a_home_the_token_is_for_this_process_and_its_children(home: Path) -> None:
+    (home / ".ray").write_text("no folder")
+    module._have_token()
+    assert len(os.environ["RAY_AUTH_TOKEN"]) == 64
+
+
+def test_no_token_is_made_where_one_is_given_or_none_is_asked_for(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAY_AUTH_TOKEN", "given")
+    module._have_token()
+    monkeypatch.delenv("RAY_AUTH_TOKEN")
+    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
+    module._have_token()
+    assert not (home / ".ray").exists()
+
+
+def test_settings_hold_for_what_is_started_meanwhile_but_for_the_user_s(monkeypatch: pytest.MonkeyPatch) -> None:
+    given, other = "RAY_memory_monitor_refresh_ms", "RAY_worker_register_timeout_seconds"
+    monkeypatch.setenv(given, "250")
+    monkeypatch.delenv(other, raising=False)
+    before = dict(os.environ)
+    with module._environment(module.SETTINGS):
+        assert (os.environ[given], os.environ[other]) == ("250", "3600")
+    assert dict(os.environ) == before
+
+
+@pytest.fixture
+def fake_ray(monkeypatch):
+    """A stand-in for Ray. Its `init` creates a node, which calls `while_starting`, then calls `while_connecting`."""
+
+    class Node:
+        def __init__(self):
+            self.all_processes = {}
+            self.start_api_server()
+            ray.while_starting(self)
+
+        def start_api_server(self):
+            ray.events.append("dashboard")
+
+    def init(**options):
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(number))
+        private.node.Node()
+        ray.while_connecting()
+        ray.events.append("connected")
+
+    space = types.SimpleNamespace
+    private = space(node=space(Node=Node), ray_constants=space(ENABLE_RAY_CLUSTER=True), services=space(get_node=None))
+    ray = space(__version__="9.9", init=init, events=[], private=private, address="127.0.0.1")
+    ray.nodes = lambda: [{"NodeManagerAddress": ray.address}]
+    ray.shutdown = lambda: ray.events.append("shutdown")
+    ray.while_starting = ray.while_connecting = lambda *_: None
+    monkeypatch.setitem(sys.modules, "ray", ray)
+    monkeypatch.setitem(sys.modules, "ray._private", private)
+    monkeypatch.delenv("RAY_AUTH_MODE", raising=False)
+    return ray
+
+
+def test_ray_starts_without_its_dashboard_or_not_at_all(fake_ray):
+    module.LocalRay(fake_ray).start()
+    assert fake_ray.events == ["connected"]
+    del fake_ray.private.node.Node.start_api_server
+    with pytest.raises(KittiwakeError, match="this version of Ray has no start_api_server"):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events == ["connected", "shutdown"]
+
+
+def test_a_node_with_another_address_than_loopback_is_stopped(fake_ray):
+    fake_ray.address = "192.0.2.1"
+    with pytest.raises(KittiwakeError, match=r"Ray 9.9 listens beyond loopback \(192.0.2.1\)"):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events[-1] == "shutdown"
+
+
+def test_a_process_of_ray_that_listens_beyond_loopback_is_stopped(fake_ray, monkeypatch):
+    """The web page's socket, which this process had before, is no reason."""
+    sockets = [Listener(os.getpid(), "0.0.0.0", 7380)]
+    monkeypatch.setattr(module, "listeners", lambda pids: [one for one in sockets if one.pid in pids])
+    module.LocalRay(fake_ray).start()
+    with subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE, text=True) as raylet:
+        agent = int(raylet.stdout.readline())
+        sockets += [Listener(agent, "::", 52365), Listener(agent, "::1", 1), Listener(agent, "0.0.0.0", 7380)]
+        fake_ray.while_starting = lambda node: node.all_processes.update(raylet=[types.SimpleNamespace(process=raylet)])
+        try:
+            with pytest.raises(KittiwakeError, match=r"beyond loopback \(:: port 52365\)"):
+                module.LocalRay(fake_ray).start()
+            assert raylet.wait(60) == -signal.SIGKILL
+        finally:
+            if raylet.returncode is None:
+                end_tree(raylet.pid)
+
+
+def test_listening_sockets_are_found_with_their_addresses():
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        found = [one for one in listeners([os.getpid()]) if one.port == server.getsockname()[1]]
+        assert found == [Listener(os.getpid(), *server.getsockname())]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(("moment", "events"), [("while_starting", []), ("while_connecting", ["connected"])])
+def test_a_signal_ends_the_start_but_never_half_connected(fake_ray, number, moment, events):
+    setattr(fake_ray, moment, lambda *_: signal.raise_signal(number))
+    with pytest.raises(BrokenOff, match=number.name):
+        module.LocalRay(fake_ray).start()
+    assert fake_ray.events == [*events, "shutdown"]
+
+
+def test_a_node_that_has_ended_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ray itself waits for it for a minute."""
+
+    class Client:
+        def __init__(self, address: str) -> None:
+            self.looks = 0
+
+        def get_all_node_info(self, timeout: float) -> bool:
+            self.looks += 1
+            return self.looks > 3
+
+    monkeypatch.setitem(sys.modules, "ray._raylet", types.SimpleNamespace(GcsClient=Client))
+    module._wait_for_node("", lambda: None)
+    with subprocess.Popen([sys.executable, "-c", "raise SystemExit(3)"]) as process:
+        process.wait()
+    raylet = types.SimpleNamespace(process=process)
+    ray = module.LocalRay(None)
+    assert ray._ended() is None
+    ray._nodes.append(types.SimpleNamespace(all_processes={"raylet": [raylet]}, get_logs_dir_path=lambda: "/logs"))
+    with pytest.raises(KittiwakeError, match="its process raylet ended with exit code 3; its log is in /logs"):
+        module._wait_for_node("", ray._ended)
+    monkeypatch.setitem(sys.modules, "ray._raylet", None)
+    module._wait_for_node("", ray._ended)  # another version: it looks by itself
+
+
+def test_a_process_is_ended_with_all_that_it_has_started() -> None:
+    process = subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE, text=True)
+    assert process.stdout is not None
+    with process.stdout:
+        child = int(process.stdout.readline())
+        assert started_at(child) is not None
+        end_tree(process.pid)
+        process.wait(60)
+        assert process.stdout.read() == "", "the child had the other end, and is gone as well"
+    end_tree(process.pid)  # one that has ended is no trouble

@@ -1,0 +1,34 @@
+"""What takes long is said once, when it does."""
+
+from __future__ import annotations
+
+import queue
+
+import pytest
+
+from actors.startup import progress as module
+from actors.startup.progress import StepProgress
+
+
+def test_what_takes_long_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "PATIENCE_S", 0.0)
+    said: queue.Queue[str] = queue.Queue()
+    progress = StepProgress(said.put)
+    progress.step("loading")
+    assert said.get(timeout=60) == "loading"
+    progress.step("loading")
+    progress.step("connecting")
+    assert said.get(timeout=60) == "connecting"
+    progress.done()
+    assert progress.what == ""
+    assert said.empty()
+
+
+def test_what_is_soon_over_is_not_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "PATIENCE_S", 600.0)
+    said: list[str] = []
+    progress = StepProgress(said.append)
+    progress.step("loading")
+    progress.done()
+    StepProgress().step("to nobody")
+    assert said == []

@@ -1,0 +1,38 @@
+"""An SQLite file that another process has open: the trouble says who may have the lock."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from actors.storage import database as module
+from actors.storage.database import StoreError, file_system_of, open_database
+
+SCRIPT = "PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS one (number INTEGER);"
+
+
+def test_a_lock_is_told_and_on_a_network_disk_that_its_server_may_keep_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "one.db"
+    first = open_database(path, 1, SCRIPT, timeout_s=0.0)
+    try:
+        with pytest.raises(StoreError, match=r"one\.db: database is locked: another process has it open$"):
+            open_database(path, 1, SCRIPT, timeout_s=0.0)
+        monkeypatch.setattr(module, "file_system_of", lambda path: "nfs4")
+        with pytest.raises(StoreError, match="or the nfs4 server still keeps the lock of a machine that has died"):
+            open_database(path, 1, SCRIPT, timeout_s=0.0)
+    finally:
+        first.close()
+    open_database(path, 1, SCRIPT, timeout_s=0.0).close()
+
+
+def test_the_innermost_mount_says_which_file_system_it_is(tmp_path: Path) -> None:
+    mounts = tmp_path / "mounts"
+    mounts.write_text(
+        f"root / ext4 rw 0 0\nserver:/a {tmp_path}/with\\040space nfs4 rw 0 0\nsrv {tmp_path}/other nfs rw 0 0\n"
+    )
+    assert file_system_of(tmp_path / "with space" / "data", mounts) == "nfs4"
+    assert file_system_of(tmp_path / "data", mounts) == "ext4"
+    assert file_system_of(tmp_path / "data", tmp_path / "none") == ""
