@@ -14,8 +14,8 @@ import contextlib
 import random
 import time
 
-from bench.environment import environment
-from bench.printing import show
+from bench.common.environment import environment
+from bench.common.printing import show
 from cluster.client import Subscription
 from cluster.testing import LocalCluster
 

@@ -29,8 +29,8 @@ from typing import Any
 import msgspec
 
 from actors.storage.session_store import DeadLetters, SessionStore
-from bench.environment import environment
-from bench.printing import show
+from bench.common.environment import environment
+from bench.common.printing import show
 from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.journal import Append, SaveFold
 from cluster.folding.fold import Fold

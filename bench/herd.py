@@ -32,13 +32,13 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from bench import load
-from bench.certificates import certificates
-from bench.environment import environment
-from bench.printing import show
-from bench.process import cpu_s, run
-from bench.recovery_figures import finite, quantiles
-from bench.workers import Workers
+from bench.common import load
+from bench.common.certificates import certificates
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import cpu_s, run
+from bench.common.workers import Workers
+from bench.recovery.report import finite, quantiles
 from cluster import Client, connect
 from cluster.client.address import TcpConnector, parse_url
 from cluster.client.tls import Tls

@@ -21,8 +21,8 @@ from itertools import islice
 import pyarrow.compute as pc
 
 from actors.web.history import History
-from bench.environment import environment
-from bench.printing import show
+from bench.common.environment import environment
+from bench.common.printing import show
 from cluster.config import Config, config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim

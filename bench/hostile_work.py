@@ -2,7 +2,7 @@
 
     uv run python -m bench.hostile_work
 
-All machines run in this process, without sockets and users. Two of the attacks of `bench.attacks` come one after the
+All machines run in this process, without sockets and users. Two of the attacks of `bench.hostile.attacks` come one after the
 other, each spread over SECONDS of simulated time: 20 clients ask for 50 of the costliest filters each, and 60 clients
 publish what is malformed, as much as they may. `bench.hostile` shows the same to a subscriber on a real cluster.
 """
@@ -15,7 +15,7 @@ import time
 from collections import Counter
 from typing import Final
 
-from bench.attacks import bad_publications, costly_filters
+from bench.hostile.attacks import bad_publications, costly_filters
 from cluster.config import Config
 from cluster.messages import CONNECTION_POINT, ClientBytes, ClientConnected, Peer, Tick
 from cluster.testing.assembly import Assembly

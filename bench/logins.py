@@ -26,9 +26,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from bench.environment import environment
-from bench.printing import show
-from bench.process import cpu_s, run
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import cpu_s, run
 from cluster.users.secrets import made_secret, stored_password, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import decode_server_frame, encode_frame

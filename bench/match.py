@@ -6,7 +6,7 @@
 Without --engine it runs `index` and `numpy` in turn and prints their ratio. Engines:
 
     index  cluster.index.Index; timed from the publications' bytes to the sorted hits, decoding included
-    numpy  vectorised brute force (bench/numpy_scan.py); publications are decoded beforehand, outside the time
+    numpy  vectorised brute force (bench/common/numpy_scan.py); publications are decoded beforehand, outside the time
     scan   the oracle, plain Python
     all    the three of them
 
@@ -41,8 +41,8 @@ import msgpack
 import numpy as np
 
 from bench import workloads
-from bench.environment import environment
-from bench.numpy_scan import NumpyScan
+from bench.common.environment import environment
+from bench.common.numpy_scan import NumpyScan
 from cluster.index import DecodedBatch, Hits, Index, Scan, warm
 from cluster.language.normal import NormalForm
 

@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 import mqtt5
 
-from bench.environment import environment
-from bench.printing import show
+from bench.common.environment import environment
+from bench.common.printing import show
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
 from cluster.mqtt.reader import PacketReader

@@ -30,11 +30,11 @@ import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
-from bench.certificates import certificates
-from bench.environment import environment
-from bench.printing import show
-from bench.process import cpu_s, rss_mb, run, wait_until
-from bench.scaling_oracle import notifications_due
+from bench.common.certificates import certificates
+from bench.common.environment import environment
+from bench.common.oracle import notifications_due
+from bench.common.printing import show
+from bench.common.process import cpu_s, rss_mb, run, wait_until
 from cluster import connect, parse
 from cluster.config import ClientPort, Config, Layers
 

@@ -29,10 +29,10 @@ from typing import Any
 import aiohttp
 
 from actors.listener.open_files import allow_open_files
-from bench.environment import environment
-from bench.printing import show
-from bench.process import cpu_s, rss_mb, run
-from bench.workers import Workers
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import cpu_s, rss_mb, run
+from bench.common.workers import Workers
 from cluster.client import Client, connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator

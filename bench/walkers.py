@@ -27,11 +27,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from bench import load
-from bench.environment import environment
-from bench.printing import show
-from bench.process import cpu_s
-from bench.recovery_figures import quantiles
+from bench.common import load
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import cpu_s
+from bench.recovery.report import quantiles
 from cluster import Client, connect
 from cluster.client import Subscription
 from cluster.language.geo import metres_between

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench import workloads
-from bench.environment import environment
+from bench.common.environment import environment
 from bench.papers import engines, matchers
 from bench.papers.forest import Forest
 from bench.papers.sgim import Sgim

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 import bench.sweep
-from bench.environment import environment
+from bench.common.environment import environment
 from bench.sweep.clients import FRAME, SweepError
 from bench.sweep.load import make_load
 from bench.sweep.plot import draw

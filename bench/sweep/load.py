@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from bench.numpy_scan import NumpyScan
+from bench.common.numpy_scan import NumpyScan
 from bench.sweep.clients import Load
 from bench.workloads import form, source
 from cluster.language import encode_normal

@@ -25,7 +25,7 @@ import numpy as np
 
 from actors.runtime.start import start_coordinator, start_role
 from actors.supervision.processes import leave
-from bench.process import run
+from bench.common.process import run
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
 from bench.sweep.trial import WINDOW, Round, Trial, by_layer, configure, fill, home_of, subscriber_keys
 from bench.throttle import Throttle, processor_s

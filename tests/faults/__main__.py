@@ -21,8 +21,8 @@ import time
 from collections import Counter
 from typing import Any
 
-from bench.printing import show
-from bench.recovery_figures import quantiles
+from bench.common.printing import show
+from bench.recovery.report import quantiles
 from cluster import Client, connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.errors import KittiwakeError

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.process import free_ports
+from bench.common.process import free_ports
 from tests.live.processes import Up
 
 

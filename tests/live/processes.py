@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from actors.startup.process_table import listeners, with_descendants
-from bench.process import started_at
+from bench.common.process import started_at
 from cluster.config import Timing
 
 COMMAND = [str(Path(sys.executable).with_name("kittiwake"))]

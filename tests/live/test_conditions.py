@@ -8,7 +8,7 @@ import signal
 from itertools import accumulate
 
 from actors.launch import launch
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import connect, connect_sync
 from cluster.config import ClientPort, Config, Layers
 from tests.live.processes import PATIENCE_S, PATIENT, eventually

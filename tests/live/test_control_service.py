@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.process import free_ports
+from bench.common.process import free_ports
 from tests.live.processes import PATIENCE_S, Up, wait_for
 from tests.live.traffic import traffic
 

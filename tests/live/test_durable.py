@@ -14,7 +14,7 @@ import pytest
 
 from actors.launch import Broker, launch
 from actors.storage.session_store import sessions_path
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import Client, Notification, Subscription, connect, parse
 from cluster.config import ClientPort, Config
 from tests.live.processes import PATIENCE_S, PATIENT, eventually

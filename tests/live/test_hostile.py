@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from bench.attacks import ATTACKS
+from bench.hostile.attacks import ATTACKS
 from tests.live.processes import printed
 
 pytestmark = pytest.mark.live

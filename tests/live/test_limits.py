@@ -12,8 +12,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from bench.attacks import costly_filters
-from bench.process import free_ports
+from bench.common.process import free_ports
+from bench.hostile.attacks import costly_filters
 from cluster import Client, connect
 from cluster.errors import KittiwakeError
 from cluster.users.secrets import made_secret, stored_secret

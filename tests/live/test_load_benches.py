@@ -54,7 +54,7 @@ def test_logins_are_measured_by_what_they_are_made_with() -> None:
 
 
 def test_what_writing_costs_a_running_exit_point_is_measured() -> None:
-    command = [sys.executable, "-m", "bench.spark_exit_point", "--rate", "500", "--seconds", "1", "--warm-up-s", "0.5"]
+    command = [sys.executable, "-m", "bench.spark.exit_point", "--rate", "500", "--seconds", "1", "--warm-up-s", "0.5"]
     more = ["--stored-rate", "200", "--stored-s", "1"]
     figures = json.loads(printed([*command, *more]).splitlines()[-1])
     assert (figures["rows"], figures["lost"], figures["doubled"]) == (250 + 500 + 200, 0, 0)

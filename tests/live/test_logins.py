@@ -21,7 +21,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import connect
 from cluster.errors import ConnectionLostError
 from cluster.users.secrets import made_secret, stored_password, stored_secret

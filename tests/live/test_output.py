@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from actors.launch import Broker, launch
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings
 from cluster.output.reader import SlotRange, open_log

@@ -19,7 +19,7 @@ import yaml
 from actors.commands.top import look
 from actors.commands.top_view import screen
 from actors.launch import Broker, launch
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, Transitions
 from cluster.metrics import OUTPUT
 from configs.grafana import render

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import Client, connect
 from cluster.client import Subscription
 from cluster.users.secrets import made_secret, stored_secret

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from actors.launch import Broker, launch, read_status
-from bench.process import free_ports
+from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import ClientPort, Config, Layers, MqttSettings, Timing
 from cluster.errors import KittiwakeError

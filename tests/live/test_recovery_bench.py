@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from bench.recovery_faults import ROLES
+from bench.recovery.faults import ROLES
 from tests.live.processes import printed
 
 pytestmark = pytest.mark.live

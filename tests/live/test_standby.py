@@ -13,7 +13,7 @@ import pytest
 
 from actors.commands.asking import read_run_file
 from actors.launch import Broker, launch
-from bench.process import is_actor, started_at
+from bench.common.process import is_actor, started_at
 from cluster.config import ClientPort, Config, RaySettings
 from cluster.errors import KittiwakeError
 from tests.live.processes import PATIENCE_S, PATIENT

@@ -9,7 +9,7 @@ import msgpack
 import numpy as np
 import pytest
 
-from bench.numpy_scan import NumpyScan
+from bench.common.numpy_scan import NumpyScan
 from cluster.index import DecodedBatch, Hits, Index, Scan, layout
 from cluster.language.normal import Conjunction, Interval, NormalForm, Pattern
 

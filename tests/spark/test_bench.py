@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 from pyspark.sql import SparkSession
 
-from bench import spark as bench
+from bench.spark import command as bench
 
 
 def test_it_measures_and_counts(spark: SparkSession, tmp_path: Path) -> None:

@@ -12,10 +12,14 @@ import numpy as np
 import pytest
 
 from autoscaler.policy_file import load_policy
-from bench import autoscale, autoscale_pattern, autoscale_plot, autoscale_report, autoscale_run
-from bench.autoscale_run import Material, PolicyRun
-from bench.scaling_oracle import Arrived, Expected
-from bench.slow_core import SlowCore, slow_down
+from bench.autoscale import command as autoscale
+from bench.autoscale import pattern as autoscale_pattern
+from bench.autoscale import plot as autoscale_plot
+from bench.autoscale import report as autoscale_report
+from bench.autoscale import run as autoscale_run
+from bench.autoscale.run import Material, PolicyRun
+from bench.common.oracle import Arrived, Expected
+from bench.common.slow_core import SlowCore, slow_down
 from cluster.config import Layers, load_config
 from cluster.messages import Peer
 from tests.unit.actors.runtime.test_shells import sockets

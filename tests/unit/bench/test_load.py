@@ -9,11 +9,13 @@ from array import array
 import numpy as np
 import pytest
 
-from bench import herd, overload, slow, workloads
-from bench.load import Log
-from bench.overload_load import Batches, Phase
-from bench.scaling_oracle import expect
-from bench.slow import Part
+from bench import herd, workloads
+from bench.common.load import Log
+from bench.common.oracle import expect
+from bench.overload import command as overload
+from bench.overload.load import Batches, Phase
+from bench.slow import command as slow
+from bench.slow.command import Part
 
 
 def batches(rows: list[tuple[int, int, int, float, float]]) -> Batches:

@@ -16,12 +16,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from bench import recovery, recovery_figures
-from bench.load import Log
-from bench.process import is_actor, is_stopped, started_at
-from bench.recovery_faults import Fault, Injector, NoVictim, victims
-from bench.recovery_figures import Seen, acknowledged_s, count, failed, figures_of, quantiles
-from bench.scaling_oracle import Expected
+from bench.common.load import Log
+from bench.common.oracle import Expected
+from bench.common.process import is_actor, is_stopped, started_at
+from bench.recovery import command as recovery
+from bench.recovery import report as recovery_figures
+from bench.recovery.faults import Fault, Injector, NoVictim, victims
+from bench.recovery.report import Seen, acknowledged_s, count, failed, figures_of, quantiles
 from cluster.errors import KittiwakeError
 
 PUBLISHERS = 2

@@ -12,12 +12,18 @@ from typing import Any
 import numpy as np
 import pytest
 
-from bench import scaling, scaling_figures, scaling_matrix, scaling_oracle, scaling_plot, scaling_report, workloads
-from bench.load import Log
-from bench.scaling_figures import Span
-from bench.scaling_load import ChurnLog
-from bench.scaling_oracle import Arrived, Churned, Expected, Verdict
-from bench.scaling_run import Change, Observed, Traffic, afterwards, steps_over
+from bench import workloads
+from bench.common import measurements as scaling_figures
+from bench.common import oracle as scaling_oracle
+from bench.common.load import Log
+from bench.common.measurements import Span
+from bench.common.oracle import Arrived, Churned, Expected, Verdict
+from bench.scaling import command as scaling
+from bench.scaling import matrix as scaling_matrix
+from bench.scaling import plot as scaling_plot
+from bench.scaling import report as scaling_report
+from bench.scaling.load import ChurnLog
+from bench.scaling.run import Change, Observed, Traffic, afterwards, steps_over
 from cluster import parse
 
 PUBLISHERS = 3
@@ -359,7 +365,7 @@ def parsed() -> argparse.Namespace:
 
 @pytest.fixture(scope="module")
 def figures() -> dict[str, Any]:
-    from bench.scaling_run import Material
+    from bench.scaling.run import Material
 
     due = np.arange(TOTAL, dtype=np.float64)
     traffic = Traffic(

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from bench.process import is_stopped
+from bench.common.process import is_stopped
 from bench.throttle import SAVED_S, Allowance, Throttle, processor_s
 
 

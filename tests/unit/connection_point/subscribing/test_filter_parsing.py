@@ -7,7 +7,7 @@ import queue
 import pytest
 
 from actors.runtime.filter_worker import FilterWorker
-from bench.attacks import costly_filters
+from bench.hostile.attacks import costly_filters
 from cluster.config import Config
 from cluster.connection_point.subscribing.filter_task import FilterTask
 from cluster.language import FilterLimits

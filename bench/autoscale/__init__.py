@@ -1,0 +1,1 @@
+"""`python -m bench.autoscale`; `command.py` describes the method."""

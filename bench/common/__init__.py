@@ -1,0 +1,1 @@
+"""Load generators, the delivery oracle and reporting that several benchmarks share."""

@@ -1,0 +1,1 @@
+"""`python -m bench.devices`; `command.py` describes the method."""

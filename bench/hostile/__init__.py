@@ -1,0 +1,1 @@
+"""`python -m bench.hostile`; `command.py` describes the method."""

@@ -1,0 +1,1 @@
+"""`python -m bench.overload`; `command.py` describes the method."""

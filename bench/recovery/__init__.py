@@ -1,0 +1,1 @@
+"""`python -m bench.recovery`; `command.py` describes the method."""

@@ -1,0 +1,1 @@
+"""`python -m bench.scaling`; `command.py` describes the method."""

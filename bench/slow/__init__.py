@@ -1,0 +1,1 @@
+"""`python -m bench.slow`; `command.py` describes the method."""

@@ -1,0 +1,1 @@
+"""`python -m bench.spark`; `command.py` describes the method."""
