@@ -17,7 +17,8 @@ of a slice's row:
     match_max_ms, match_mean_ms, subscriptions, connections, rss_bytes, partition, changes_per_s   as in `SliceSignals`
 
 The schema's metadata has `kittiwake.recording` (VERSION) and `kittiwake.delay_bounds_ms` (JSON). A reader refuses
-another version and other bounds, and passes over columns that it does not know. `actors/storage/recording.py` has the files.
+another version and other bounds, and passes over columns that it does not know. `actors/storage/recording.py` has
+the files.
 """
 
 from __future__ import annotations

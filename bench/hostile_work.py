@@ -2,7 +2,8 @@
 
     uv run python -m bench.hostile_work
 
-All machines run in this process, without sockets and users. Two of the attacks of `bench.hostile.attacks` come one after the
+All machines run in this process, without sockets and users. Two of the attacks of `bench.hostile.attacks` come one
+after the
 other, each spread over SECONDS of simulated time: 20 clients ask for 50 of the costliest filters each, and 60 clients
 publish what is malformed, as much as they may. `bench.hostile` shows the same to a subscriber on a real cluster.
 """

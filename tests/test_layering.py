@@ -28,7 +28,7 @@ FLOORS = (
     ("folding",),
     ("conditions",),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
-    ("users", "readings", "portal"),
+    ("users", "readings"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),
     ("role", "output", "sdk", "cluster"),
     ("testing", "spark"),

@@ -7,8 +7,8 @@ import pytest
 
 CLUSTER = Path(__file__).parents[1] / "cluster"
 ROOMS = (
-    *("connection_point", "connection_point/queue", "connection_point/valid", "connection_point/durable"),
-    *("client", "coordinator", "folding", "index", "language", "portal", "spark"),
+    *("connection_point/delivery/queue",),
+    *("client", "coordinator", "folding", "index", "language", "spark"),
 )
 
 

@@ -1,4 +1,5 @@
-"""The process that parses a connection point's costly filters (`cluster/connection_point/subscribing/filter_parsing.py`).
+"""The process that parses a connection point's costly filters
+(`cluster/connection_point/subscribing/filter_parsing.py`).
 
 It starts with the first such filter and ends when its stdin closes, so also when the connection point is killed. A
 thread would hold the interpreter's lock, and the processes of a ProcessPoolExecutor outlive a parent that is killed.

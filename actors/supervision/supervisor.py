@@ -40,7 +40,8 @@ def actor_name(peer: Peer, incarnation: int) -> str:
 
 
 class RaySupervisor:
-    """See `actors.runtime.performers.Supervisor`. make: returns a new actor of this name; it blocks. start: calls its `start`.
+    """See `actors.runtime.performers.Supervisor`. make: returns a new actor of this name; it blocks. start: calls
+    its `start`.
 
     host:     where this process runs; others can be killed by their number on the same one only.
     spares:   processes that wait to become a slice.

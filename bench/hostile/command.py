@@ -4,7 +4,8 @@
 
 Starts a cluster as in configs/local.yaml, on any free port, without a matched output: joining its segments takes some
 20 MB of an exit point now and then, attack or not. A victim publishes at a fixed rate, open loop; a victim
-subscriber notes when each publication arrives, its delay counted from when it was due. The attacks of `bench.hostile.attacks`
+subscriber notes when each publication arrives, its delay counted from when it was due. The attacks of
+`bench.hostile.attacks`
 run one after the other, each after as long a time without any, from one process that gives way: so what is measured is
 the broker and not the generator beside it, and whatever else the machine does falls on both kinds of time alike.
 Meanwhile a fresh client logs in twice a second.
@@ -26,7 +27,6 @@ import json
 import multiprocessing as mp
 import os
 import random
-import sys
 import tempfile
 import time
 from array import array

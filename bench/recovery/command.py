@@ -6,7 +6,8 @@
 
 A real cluster runs on a Ray of its own, several slices a layer. The load is open loop, by processes of their own: a
 publication's acknowledgement and its notifications count from when it was due, whatever the broker does
-(bench/recovery/load.py, bench/common/load.py). Every 5 to 15 seconds (`--interval`, drawn from the seed) one slice of the
+(bench/recovery/load.py, bench/common/load.py). Every 5 to 15 seconds (`--interval`, drawn from the seed) one slice
+of the
 role is killed with SIGKILL; `all` takes the roles in turn. The next fault comes when the last one's takeover is over;
 when one is not recovered from within `--timeout`, the run ends there and says so.
 
