@@ -101,19 +101,27 @@ class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=15, gc=False):
-    """Which of your valid publications have these keys? payloads: whether they are wanted as well."""
+    """Which of your valid publications have these keys? payloads: whether they are wanted as well.
+
+    places: for each key, (publisher, instance, sequence) of what the sender claims it for; empty for a handover.
+    """
 
     query: int
     keys: list[str]
     payloads: bool
+    places: list[tuple[str, int, int]] = []
 
 
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
-    """The answer to FindKeys, with the keys that have one. version: at least the highest that the sender knows."""
+    """The answer to FindKeys, with the keys that have one. version: at least the highest that the sender knows.
+
+    contested: the keys under which the sender has an incomplete claim for a later publication of the same publisher.
+    """
 
     query: int
     version: int
     holders: list[tuple[str, KeyHolder]]
+    contested: list[str] = []
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):

@@ -24,6 +24,11 @@ Why there is one winner, and the right one:
 * A publisher that has lost its connection sends again, perhaps to another connection point, while the former one still
   works on the same publications. Of one publisher the later one wins: an earlier one that finds it gives way, and if
   the earlier one has the higher version already, the later one takes one above it.
+* The later one may be undecided, or replaced by a third publisher already, and so not be found. Therefore the earlier
+  one is not decided while the claim of the later one is incomplete: it learns of that claim from an answer or from the
+  claim's own FindKeys, and asks again. Either the later one's ReplaceValid removes it, or the later one is refused or
+  lost in a crash, and the earlier one goes on. A claim waits only for a publication that is later than all of its own,
+  so no two wait for each other.
 * Who may not replace what is valid is refused, by the answers to its question. If something is replaced under the key
   while they are on their way, they may be older than that, and it asks again.
 * A crash: what was decided is on disk, and the next incarnation completes the claim with the same version. What was not
@@ -75,6 +80,7 @@ class Claim:
              disk before others are told.
     is_late: something was replaced under one of the keys since they were asked for, which `permits` has to see.
     again:   how often they were asked for once more because of that.
+    contested: the keys under which a later publication of the publisher is being claimed elsewhere.
     """
 
     number: int
@@ -91,6 +97,9 @@ class Claim:
     writing: int = 0
     is_late: bool = False
     again: int = 0
+    contested: set[str] = field(default_factory=set)
+    is_paused: bool = False
+    """Whether the claim waits for a contested key. It polls, because querying at once would flood the relay."""
 
 
 class Replacing:
@@ -121,6 +130,8 @@ class Replacing:
         self._claims: dict[int, Claim] = {}  # by number, ascending, those that are not complete
         self._queries: dict[int, Claim] = {}
         self._judged: dict[str, set[int]] = {}  # by key, the undecided claims with `permits`
+        # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
+        self._underway: dict[tuple[str, str, int], set[int]] = {}
         self._waiting: dict[int, list[Callable[[], None]]] = {}  # by claim, what is called when it is complete
         self.now_ms = 0
         self.last = 0
@@ -153,7 +164,8 @@ class Replacing:
         done: called when it is complete, even if a recovery comes between.
         """
         number = self.last = self._number()
-        claim = self._claims[number] = Claim(number, keys, source, permits, deny, done)
+        claim = Claim(number, keys, source, permits, deny, done)
+        self._add(claim)
         self.withdrawals += done is not None
         for key in keys if permits is not None else ():
             self._judged.setdefault(key, set()).add(number)
@@ -166,7 +178,8 @@ class Replacing:
         for first in range(0, len(holders), CLAIMED_AT_ONCE):
             some = holders[first : first + CLAIMED_AT_ONCE]
             number = self._number()
-            claim = self._claims[number] = Claim(number, {key: place for key, place, _ in some})
+            claim = Claim(number, {key: place for key, place, _ in some})
+            self._add(claim)
             claim.decided = {key: version for key, _, version in some}
             self._hear(max(claim.decided.values()))
 
@@ -197,11 +210,20 @@ class Replacing:
         for claim in self._claims.values():
             if claim.waiting and claim.asked_ms <= due_ms:
                 self._ask(claim)
+        for claim in [claim for claim in self._claims.values() if claim.is_paused]:
+            if claim.asked_ms <= due_ms or not self._is_blocked(claim):
+                self._find(claim)
+
+    def _add(self, claim: Claim) -> None:
+        self._claims[claim.number] = claim
+        for origin in _origins(claim):
+            self._underway.setdefault(origin, set()).add(claim.number)
 
     def _find(self, claim: Claim) -> None:
         """Ask what there is under the keys."""
         claim.found = {}
-        claim.is_late = False
+        claim.is_late = claim.is_paused = False
+        claim.contested.clear()
         if not self._question(claim):
             self._decide(claim)
 
@@ -226,10 +248,15 @@ class Replacing:
             claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
             self._tell(sorted(claim.waiting), ReplaceValid(claim.query, claims))
         else:
-            self._tell(sorted(claim.waiting), FindKeys(claim.query, list(claim.keys), claim.permits is not None))
+            places = list(claim.keys.values()) if claim.source is None else []
+            question = FindKeys(claim.query, list(claim.keys), claim.permits is not None, places)
+            self._tell(sorted(claim.waiting), question)
 
     def _decide(self, claim: Claim) -> None:
         """Give the publications their versions, as all have answered; remove those that are not to be valid."""
+        if self._is_blocked(claim):
+            claim.is_paused = True
+            return
         if claim.is_late and claim.again < ASKED_AGAIN:
             claim.again += 1
             self._find(claim)
@@ -257,6 +284,15 @@ class Replacing:
             self._write(claim)
         else:
             self._complete(claim)
+
+    def _is_blocked(self, claim: Claim) -> bool:
+        return not all(self._is_superseded(claim, key) for key in claim.contested)
+
+    def _is_superseded(self, claim: Claim, key: str) -> bool:
+        """Return whether a later publication of the same publisher is known to be decided under the key."""
+        place = claim.keys[key]
+        found = claim.found.get(key, ())
+        return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
 
     def _version(self, claim: Claim, key: str, place: Key) -> int:
         """Return the version of a publication, 0 if it is not to be valid."""
@@ -297,6 +333,10 @@ class Replacing:
     def _complete(self, claim: Claim) -> None:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
+        for origin in _origins(claim):
+            self._underway[origin].remove(claim.number)
+            if not self._underway[origin]:
+                del self._underway[origin]
         if claim.done is not None:
             self.withdrawals -= 1
             claim.done()
@@ -312,15 +352,17 @@ class Replacing:
     def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceValid | ReplacedValid) -> None:
         """Take a question or an answer of another connection point."""
         match content:
-            case FindKeys(query, keys, payloads):
+            case FindKeys(query, keys, payloads, places):
                 holders = [(key, holder) for key in keys if (holder := self._store.holder(key)) is not None]
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
-                self._tell([sender], FoundKeys(query, self._count << SLOT_BITS, holders))
-            case FoundKeys(query, version, holders):
+                contested = self._contest(keys, places) if places else []
+                self._tell([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested))
+            case FoundKeys(query, version, holders, contested):
                 self._hear(version)
                 claim = self._answered(query, sender)
                 if claim is not None:
+                    claim.contested.update(contested)
                     for key, holder in holders:
                         claim.found.setdefault(key, []).append((sender, holder))
                     if not claim.waiting:
@@ -342,6 +384,22 @@ class Replacing:
                         self._beaten(claim, key, holder)
                     if claim.query and not claim.waiting:
                         self._complete(claim)
+
+    def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
+        """Compare another connection point's claim with those of the same publisher here.
+
+        Mark the undecided ones that are earlier; return the keys under which one is later.
+        """
+        last = _last_sequence(places)
+        contested = []
+        for key, (publisher, instance, sequence) in zip(keys, places, strict=True):
+            claims = [self._claims[number] for number in self._underway.get((key, publisher, instance), ())]
+            if any(claim.keys[key][2] > last for claim in claims):
+                contested.append(key)
+            for claim in claims:
+                if not claim.decided and sequence > _last_sequence(claim.keys.values()):
+                    claim.contested.add(key)
+        return contested
 
     def _hear(self, version: int) -> None:
         self._count = max(self._count, version >> SLOT_BITS)
@@ -382,6 +440,17 @@ class Replacing:
         claim.decided[key] = self._next_version()
         self._store.decide(claim.keys[key], claim.decided[key])
         self._write(claim)
+
+
+def _origins(claim: Claim) -> list[tuple[str, str, int]]:
+    """Return (key, publisher, instance) of a claim's publications; none for a handover, which keeps its versions."""
+    if claim.source is not None:
+        return []
+    return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]
+
+
+def _last_sequence(places: Iterable[Key]) -> int:
+    return max(sequence for _, _, sequence in places)
 
 
 def _place(holder: KeyHolder) -> Key:
