@@ -87,20 +87,22 @@ class Publisher:
     follower: int | None = None
     covered: int = -1
     refused: array[int] = field(default_factory=lambda: array("Q"))
+    first: int = 1
+    """The first sequence seen. The outcome of earlier publications was lost in a recovery, or evicted."""
 
     def rejected(self, run: Run, doubles: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
         """Return which publications of a run are rejected, as (sequence, reason).
 
         doubles: so many of the first ones were released before. For these the first outcome stands, as what their user
-                 may publish can have changed since.
+                 may publish can have changed since. Where that outcome is unknown, the matchers' present one counts.
         found:   what the matchers reject of the run.
         """
         begin = run.first_sequence + doubles
         fresh = [one for one in found if one[0] >= begin]
-        again: list[tuple[int, str]] = []
+        again = [one for one in found if one[0] < min(begin, self.first)]
         if doubles and self.refused:
             reasons = dict(found)
-            again = [
+            again += [
                 (sequence, reasons.get(sequence, REFUSED_BEFORE))
                 for sequence in self.refused
                 if run.first_sequence <= sequence < begin
@@ -116,7 +118,8 @@ Waiting = tuple[PublisherKey, Publisher, Pending]
 
 
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
-    return PublisherState(*key, publisher.released, pending, publisher.covered, publisher.refused.tobytes())
+    refused = publisher.refused.tobytes()
+    return PublisherState(*key, publisher.released, pending, publisher.covered, refused, publisher.first)
 
 
 class Handover:
@@ -244,7 +247,7 @@ class Handover:
         for state in message.states:
             coming = self._coming.setdefault((state.publisher, state.instance), Publisher())
             if state.released >= coming.released:
-                coming.released, coming.refused = state.released, array("Q", state.refused)
+                coming.released, coming.refused, coming.first = state.released, array("Q", state.refused), state.first
             coming.covered = max(coming.covered, state.covered)
             coming.pending.extend(Pending(1, 0, 0, [], former=True) for _ in range(state.pending))
         if message.last:

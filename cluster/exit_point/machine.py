@@ -301,7 +301,7 @@ class ExitPoint:
         if publisher is None:
             if len(self._publishers) >= PUBLISHERS_REMEMBERED:
                 self._forget_idle()
-            publisher = self._publishers[key] = Publisher()
+            publisher = self._publishers[key] = Publisher(first=run.first_sequence)
             if self._written is not None:
                 publisher.covered = self._written.covered(run)
         else:

@@ -151,6 +151,7 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     pending: int
     covered: int = -1
     refused: bytes = b""
+    first: int = 1
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):

@@ -331,6 +331,14 @@ def test_a_rejection_is_told_again_with_a_second_copy_and_counted_once() -> None
     assert bench.machine.gauges()["rejected"] == 1
 
 
+def test_a_resent_publication_from_before_a_recovery_is_rejected_again() -> None:
+    """The connection point resends from 7 after the recovery. The client, which missed an acknowledgement, from 1."""
+    bench = Bench()
+    bench.join(result([run(first=7)]))
+    bench.join(result([run(count=7, client=OTHER_SESSION)], access_point=1, rejected=[(0, "bad"), (6, "now denied")]))
+    assert bench.acknowledged() == [(PUBLISHER, 7, []), (OTHER_SESSION, 7, [(1, "bad")])]
+
+
 def test_rejections_of_several_runs_come_with_one_acknowledgement() -> None:
     bench = Bench()
     bench.join(result([run(first=1)], {0: {client_key(0, 1): [0]}}, sequence=1))
