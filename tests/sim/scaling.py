@@ -100,8 +100,11 @@ class Scaling:
         assembly = self._world.assembly
         if assembly.incarnations.get(peer) != incarnation:
             return
-        view = assembly.coordinator._shared.view
-        if view is not None and (member := view.member(peer)) is not None and member.incarnation == incarnation:
+        view, recovery = assembly.coordinator._shared.view, assembly.coordinator._shared.recovery
+        member = None if view is None else view.member(peer)
+        # A failover has taken the matcher out of the view by now.
+        is_failed_over = recovery is not None and recovery.replaced.get(peer) == incarnation
+        if is_failed_over or (member is not None and member.incarnation == incarnation):
             self.deaths += 1  # held for dead, wrongly
             self._trouble()
         self._world.note(f"{peer} is stopped")
