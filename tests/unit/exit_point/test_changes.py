@@ -343,9 +343,9 @@ def test_a_follower_knows_what_no_record_of_the_output_has_told_of() -> None:
     former.join(1, 0, 3, run(goes, 5, 1), found={})
     former.end(1)
     out = former.end(0, 4)
-    assert Send(Peer(EXIT_POINT, 2), PublisherStates(2, [PublisherState(goes, 1, 5, 2, 4)], False)) in out
+    assert Send(Peer(EXIT_POINT, 2), PublisherStates(2, [PublisherState(goes, 1, 5, 2, 4, first=3)], False)) in out
     follower.states(0, last=True)
-    follower.states(1, PublisherState(goes, 1, 5, 2, 4), last=True)
+    follower.states(1, PublisherState(goes, 1, 5, 2, 4, first=3), last=True)
     (append,) = follower.join(2, 0, 1, run(goes, 6, 1))
     assert isinstance(append, AppendOutput)
     assert append.matched.runs[0].since == 5
