@@ -35,10 +35,10 @@ from actors.supervision.spares import PREFIX
 from actors.supervision.standby import NAMES
 from actors.supervision.supervisor import STOP_S
 from autoscaler.grid import Grid
-from autoscaler.partitioning import initial_grid
+from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
-from autoscaler.signals import LAYERS
+from autoscaler.stages.partitioning import initial_grid
 from cluster.admin import Admin
 from cluster.client.address import join_url, parse_address
 from cluster.config import Config

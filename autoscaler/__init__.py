@@ -1,2 +1,19 @@
-"""Decides how many slices each layer has. `actors/supervision/autoscaling.py` runs it; nothing here does input or
-output."""
+"""Decides how many slices each layer needs. `actors/supervision/autoscaling.py` runs this package in a live cluster.
+
+policy            the sections and keys of a scaling policy
+policy_file       loads a policy from YAML
+policy_check      finds contradictory values in a policy
+summary           describes a policy in a few lines
+cron              cron expressions of a policy's schedule
+periods           weekly periods in which scaling is suspended
+inputs/           the metrics that decisions are based on
+model/            the capacity model, fitted to those metrics
+grid              the matcher layer as partitions times copies
+stages/           the stages that turn metrics into a layer's size
+decider           runs the stages for all layers
+decision          the result of one evaluation
+controller        turns decisions into resize requests, and retries failed requests
+explain           formats decisions for `kittiwake autoscaler explain`
+decision_metrics  the autoscaler's own metrics
+simulation/       replays recorded metrics against a policy
+"""

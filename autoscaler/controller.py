@@ -27,9 +27,9 @@ import msgspec
 
 from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
-from autoscaler.effectiveness import Block
 from autoscaler.grid import Grid
-from autoscaler.signals import LAYERS, Signals
+from autoscaler.inputs.signals import LAYERS, Signals
+from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
 
 KEPT: Final = 500

@@ -38,20 +38,20 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from autoscaler.burn import Level, Watch
 from autoscaler.decision import Capacity, Decision, Estimate, Forecast, LayerDecision, Stage
-from autoscaler.effectiveness import Effectiveness
-from autoscaler.gates import cost_per_hour
 from autoscaler.grid import Bounds, Grid, Ladder, grid_of
-from autoscaler.guards import Floor, affordable, free_cores
-from autoscaler.history import History
-from autoscaler.layer import LayerMachine
-from autoscaler.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
+from autoscaler.inputs.burn import Level, Watch
+from autoscaler.inputs.history import History
+from autoscaler.inputs.signals import LAYERS, Signals
 from autoscaler.periods import excluded, period_of
 from autoscaler.policy import ScalingPolicy, SplitMerge
-from autoscaler.rates import Peaks, Rise
-from autoscaler.signals import LAYERS, Signals
-from autoscaler.triggers import Scene
+from autoscaler.stages.effectiveness import Effectiveness
+from autoscaler.stages.gates import cost_per_hour
+from autoscaler.stages.guards import Floor, affordable, free_cores
+from autoscaler.stages.layer import LayerMachine
+from autoscaler.stages.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
+from autoscaler.stages.rates import Peaks, Rise
+from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
 HORIZON_S = 30.0

@@ -8,7 +8,7 @@ from typing import Protocol
 import msgspec
 
 from autoscaler.grid import Grid, Work
-from autoscaler.signals import Signals
+from autoscaler.inputs.signals import Signals
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):

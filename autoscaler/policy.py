@@ -12,8 +12,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from autoscaler.costs import Interest
 from autoscaler.grid import Bounds
+from autoscaler.model.costs import Interest
 from cluster.config import Settings, Strategy
 
 Share = Annotated[float, Meta(gt=0, le=1)]

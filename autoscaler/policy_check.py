@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from zoneinfo import ZoneInfo
 
 from autoscaler.cron import parse_cron
+from autoscaler.inputs.signals import LAYERS
 from autoscaler.periods import period_of
 from autoscaler.policy import (
     ConnectionCount,
@@ -19,7 +20,6 @@ from autoscaler.policy import (
     Trigger,
     Utilization,
 )
-from autoscaler.signals import LAYERS
 from cluster.errors import ConfigError
 from cluster.messages import CONNECTION_POINT, MATCHER
 from cluster.yaml_lines import Path

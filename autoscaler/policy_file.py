@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, get_type_hints
 import msgspec
 from msgspec import inspect
 
-from autoscaler.costs import Interest, read_interest
+from autoscaler.model.costs import Interest, read_interest
 from autoscaler.policy import CapacityPolicy, ScalingPolicy
 from autoscaler.policy_check import contradictions
 from cluster.config import Config

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import MatcherPolicy, ScalingPolicy, Trigger
-from autoscaler.signals import LAYERS
 
 
 def summary(policy: ScalingPolicy) -> str:

@@ -11,9 +11,9 @@ import click
 from actors.commands.options import json_option
 
 if TYPE_CHECKING:
-    from autoscaler.capacity import CapacityModel
-    from autoscaler.costs import Load
     from autoscaler.grid import Bounds
+    from autoscaler.model.capacity import CapacityModel
+    from autoscaler.model.costs import Load
     from autoscaler.policy import ScalingPolicy
 
 TARGET = 0.6
@@ -52,8 +52,8 @@ def plan(
     kittiwake autoscaler plan --rate 20000 --subscriptions 1000000 --notifications 5
     kittiwake autoscaler plan --interest interest.json --policy autoscaler.yaml --on signals/
     """
-    from autoscaler.costs import Load
-    from autoscaler.fitted import FittedCapacity
+    from autoscaler.model.costs import Load
+    from autoscaler.model.fitted import FittedCapacity
     from autoscaler.policy_file import load_interest, load_policy
 
     summary = None if interest is None else load_interest(interest)
@@ -81,10 +81,10 @@ def plan(
 
 def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> dict[str, Any]:
     """Return the plan and what it rests on, as JSON has it."""
-    from autoscaler.capacity import COUNT_MAX
-    from autoscaler.gates import cost_per_hour
+    from autoscaler.inputs.signals import LAYERS
+    from autoscaler.model.capacity import COUNT_MAX
     from autoscaler.policy import Utilization
-    from autoscaler.signals import LAYERS
+    from autoscaler.stages.gates import cost_per_hour
     from cluster.messages import MATCHER
 
     targets, limits, floors = {}, {}, {}

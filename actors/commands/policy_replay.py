@@ -38,8 +38,8 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
     """
     from actors.storage.recording import Recording
     from autoscaler.policy_file import load_policy
-    from autoscaler.replay import fit, recorded
-    from autoscaler.replay import replay as replayed
+    from autoscaler.simulation.replay import fit, recorded
+    from autoscaler.simulation.replay import replay as replayed
     from cluster.errors import KittiwakeError
 
     loaded = [load_policy(path) for path in policies]
@@ -68,7 +68,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
 
 def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[str, Any]:
     """Return everything that is known, as JSON has it; times in seconds where no unit is named."""
-    from autoscaler.signals import LAYERS
+    from autoscaler.inputs.signals import LAYERS
 
     return {
         "recording": {

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from autoscaler.replay import Point, Trace
-from autoscaler.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS
+from autoscaler.simulation.replay import Point, Trace
 
 COLOURS = dict(zip(LAYERS, ("#7a7a7a", "#2a7f9e", "#b02a2a", "#3f8f3f"), strict=True))
 UNITS = (

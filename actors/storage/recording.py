@@ -20,8 +20,8 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import parquet
 
-from autoscaler.recording import SCHEMA, RecordingError, Row, check_schema, intervals_of, rows_of, table_of
-from autoscaler.signals import Signals
+from autoscaler.inputs.recording import SCHEMA, RecordingError, Row, check_schema, intervals_of, rows_of, table_of
+from autoscaler.inputs.signals import Signals
 from cluster.clock import SLACK_S, SteadyClock
 
 ROTATE_S: Final = 300.0

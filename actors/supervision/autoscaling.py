@@ -25,10 +25,10 @@ from autoscaler.controller import MODES, Controller, Memory, ResizeRequest
 from autoscaler.decider import Decider
 from autoscaler.decision_metrics import DecisionMetrics
 from autoscaler.explain import document
-from autoscaler.fitted import FittedCapacity
-from autoscaler.forecast import PolicyForecast
-from autoscaler.observer import Observer
+from autoscaler.inputs.observer import Observer
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
+from autoscaler.stages.forecast import PolicyForecast
 from cluster.config import STOP_SWAP_STOPS
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State

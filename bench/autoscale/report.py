@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from autoscaler.gates import cost_per_hour
+from autoscaler.stages.gates import cost_per_hour
 from bench.autoscale.run import Material, PolicyRun
 from bench.common.measurements import Floats, quantiles_ms
 from bench.common.oracle import Verdict, judge, strangers

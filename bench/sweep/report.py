@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from autoscaler.speedup import karp_flatt
+from autoscaler.model.speedup import karp_flatt
 from bench.sweep.size import Size
 from bench.sweep.trial import Round
 from cluster.messages import DATA_LAYERS

@@ -7,11 +7,11 @@ import random
 
 import msgspec
 
-from autoscaler.capacity import CapacityModel
-from autoscaler.costs import NAMES, PRIOR, Coefficients, Load
 from autoscaler.grid import grid_of
-from autoscaler.plant import Queues, Resizing, delays, silenced, slice_of
-from autoscaler.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.model.capacity import CapacityModel
+from autoscaler.model.costs import NAMES, PRIOR, Coefficients, Load
+from autoscaler.simulation.plant import Queues, Resizing, delays, silenced, slice_of
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from tests.autoscale.scenarios import Scenario
 

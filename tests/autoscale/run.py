@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 
 from autoscaler.controller import Controller
 from autoscaler.decider import Decider
-from autoscaler.fitted import FittedCapacity
-from autoscaler.forecast import PolicyForecast
 from autoscaler.grid import Grid, grid_of
+from autoscaler.inputs.signals import LAYERS, Signals, share_above
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import MemoryUse, Ratio, ScalingPolicy, Utilization
-from autoscaler.scorecard import Scorecard
-from autoscaler.signals import LAYERS, Signals, share_above
+from autoscaler.simulation.scorecard import Scorecard
+from autoscaler.stages.forecast import PolicyForecast
 from cluster.messages import MATCHER
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.scenarios import Scenario

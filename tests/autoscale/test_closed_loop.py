@@ -10,9 +10,9 @@ import pytest
 from click.testing import CliRunner
 
 from autoscaler.grid import Grid
+from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import LayerPolicies, ScalingPolicy, Tolerance
 from autoscaler.policy_file import load_policy
-from autoscaler.signals import LAYERS
 from tests.autoscale.__main__ import main
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.run import START, play

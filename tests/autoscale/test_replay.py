@@ -12,10 +12,10 @@ from click.testing import CliRunner
 
 from actors.commands.policy_replay import replay as command
 from actors.storage.recording import Recorder
+from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
-from autoscaler.replay import Fit, fit, recorded, replay
-from autoscaler.signals import LAYERS, NodeSignals, Signals
+from autoscaler.simulation.replay import Fit, fit, recorded, replay
 from tests.autoscale.run import play
 from tests.autoscale.scenarios import SCENARIOS
 

@@ -14,12 +14,12 @@ import pytest
 
 from autoscaler.controller import Controller, Memory
 from autoscaler.decider import Decider
-from autoscaler.fitted import FittedCapacity
-from autoscaler.forecast import PolicyForecast
 from autoscaler.grid import PARTITIONS, Grid
+from autoscaler.inputs.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
-from autoscaler.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.stages.forecast import PolicyForecast
 
 SEEDS = range(40)
 TICKS = 150

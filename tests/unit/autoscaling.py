@@ -10,8 +10,8 @@ import msgspec
 from autoscaler.decider import Decider
 from autoscaler.decision import Decision, Prediction, Sizing
 from autoscaler.grid import Work
+from autoscaler.inputs.signals import BUCKETS, DELAY_BOUNDS_MS, LAYERS, Histogram, Signals, SliceSignals, Spread
 from autoscaler.policy import ScalingPolicy
-from autoscaler.signals import BUCKETS, DELAY_BOUNDS_MS, LAYERS, Histogram, Signals, SliceSignals, Spread
 
 SIZES = dict.fromkeys(LAYERS, 1)
 

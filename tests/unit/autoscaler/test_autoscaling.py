@@ -21,10 +21,10 @@ from actors.storage.recording import Recording
 from actors.supervision.autoscaling import Autoscaling, forget_autoscaler, read_memory
 from autoscaler.controller import Memory
 from autoscaler.explain import text_of
-from autoscaler.gates import cost_per_hour
+from autoscaler.inputs.signals import LAYERS, Signals
 from autoscaler.policy import ConnectionCount, ScalingPolicy
 from autoscaler.policy_file import load_policy
-from autoscaler.signals import LAYERS, Signals
+from autoscaler.stages.gates import cost_per_hour
 from cluster.admin import Admin
 from cluster.config import Config, Layers, load_config
 from cluster.errors import ConfigError

@@ -8,14 +8,14 @@ import random
 
 import pytest
 
-from autoscaler.capacity import CapacityModel, Observation, observation
-from autoscaler.costs import NAMES, Coefficients, Interest, Load, prior, read_interest, terms, wakes
 from autoscaler.decision import Capacity
-from autoscaler.fitted import FittedCapacity
 from autoscaler.grid import Bounds, Grid
-from autoscaler.least_squares import LeastSquares
-from autoscaler.signals import LAYERS, Signals, SliceSignals
-from autoscaler.speedup import Speedups, karp_flatt, predicted
+from autoscaler.inputs.signals import LAYERS, Signals, SliceSignals
+from autoscaler.model.capacity import CapacityModel, Observation, observation
+from autoscaler.model.costs import NAMES, Coefficients, Interest, Load, prior, read_interest, terms, wakes
+from autoscaler.model.fitted import FittedCapacity
+from autoscaler.model.least_squares import LeastSquares
+from autoscaler.model.speedup import Speedups, karp_flatt, predicted
 from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 

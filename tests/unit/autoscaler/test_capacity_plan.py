@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from actors.commands.capacity_plan import lines, plan
 from actors.storage.recording import Recorder
-from autoscaler.capacity import CapacityModel
-from autoscaler.costs import Load
-from autoscaler.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS
+from autoscaler.model.capacity import CapacityModel
+from autoscaler.model.costs import Load
 from cluster.messages import MATCHER
 from tests.unit.autoscaler.test_capacity import reported, sizes
 

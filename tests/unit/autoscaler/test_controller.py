@@ -12,11 +12,11 @@ import msgspec
 import pytest
 
 from autoscaler.controller import Controller, Memory, ResizeRequest
-from autoscaler.effectiveness import Block
 from autoscaler.explain import document, text_of
 from autoscaler.grid import Grid
+from autoscaler.inputs.signals import Signals
 from autoscaler.policy import ScalingPolicy
-from autoscaler.signals import Signals
+from autoscaler.stages.effectiveness import Block
 from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
 
 README = Path(__file__).parents[3] / "autoscaler" / "README.md"

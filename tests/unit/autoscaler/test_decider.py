@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from autoscaler.decision import Decision, LayerDecision
-from autoscaler.signals import NodeSignals, Signals
+from autoscaler.inputs.signals import NodeSignals, Signals
 from tests.unit.autoscaling import Foreseeing, Knowing, decider, histogram, layer, policy, seen, targets
 
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})

@@ -10,7 +10,7 @@ import pytest
 from autoscaler.controller import Controller, Memory
 from autoscaler.decider import Decider
 from autoscaler.decision import Decision, LayerDecision
-from autoscaler.signals import Signals
+from autoscaler.inputs.signals import Signals
 from tests.unit.autoscaling import decider, layer, policy, seen
 
 GUARDS = {"warmup_s": 0, "min_gain": 0.1, "block_s": 100}

@@ -9,8 +9,8 @@ import random
 import pytest
 
 from autoscaler.decision import Forecast
-from autoscaler.forecast import HoltWinters, Linear, PolicyForecast
 from autoscaler.policy import ForecastPolicy, Scheduled
+from autoscaler.stages.forecast import HoltWinters, Linear, PolicyForecast
 from cluster.errors import ConfigError
 
 DAY = 86_400.0

@@ -10,7 +10,7 @@ import pytest
 from autoscaler.controller import Controller
 from autoscaler.explain import document, text_of
 from autoscaler.grid import Bounds, Grid, Work, efficient_grids
-from autoscaler.history import History
+from autoscaler.inputs.history import History
 from autoscaler.policy_check import contradictions
 from tests.unit.autoscaling import Knowing, Unknowing, decider, layer, policy, seen, spread
 

@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from autoscaler.guards import free_cores
-from autoscaler.history import History
+from autoscaler.inputs.history import History
+from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from autoscaler.policy import Guards
-from autoscaler.signals import LAYERS, NodeSignals, Signals, SliceSignals
-from autoscaler.triggers import Scene
+from autoscaler.stages.guards import free_cores
+from autoscaler.stages.triggers import Scene
 from tests.unit.autoscaling import Knowing, Unknowing, decider, layer, policy, seen
 
 OFF: dict[str, Any] = {

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from autoscaler.observer import Observer
-from autoscaler.signals import BUCKETS, NodeSignals, Signals, SliceSignals
+from autoscaler.inputs.observer import Observer
+from autoscaler.inputs.signals import BUCKETS, NodeSignals, Signals, SliceSignals
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
 from cluster.metrics.observed import Observed, Slice
 

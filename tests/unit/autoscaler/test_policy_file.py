@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import yaml
 
-from autoscaler.costs import Interest
+from autoscaler.model.costs import Interest
 from autoscaler.policy import ScalingPolicy, SplitMerge, Utilization
 from autoscaler.policy_file import PolicyFileError, json_schema, load_policy, policy_of
 from cluster.errors import ConfigError

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from autoscaler.policy import LayerPolicy
-from autoscaler.rates import Delay, Peaks, Rates, Rise, Stabilization
+from autoscaler.stages.rates import Delay, Peaks, Rates, Rise, Stabilization
 
 NO_LIMIT: dict[str, Any] = {"policies": []}
 

@@ -11,8 +11,8 @@ import pytest
 from pyarrow import parquet
 
 from actors.storage.recording import Recorder, Recording, write
-from autoscaler.recording import LATER, SCHEMA, RecordingError, rows_of, table_of
-from autoscaler.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.inputs.recording import LATER, SCHEMA, RecordingError, rows_of, table_of
+from autoscaler.inputs.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
 
 
 def some(source: random.Random) -> Signals:

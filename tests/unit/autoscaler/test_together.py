@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from autoscaler.decision import Decision, LayerDecision, Prediction, Sizing
-from autoscaler.guards import Floor, affordable
 from autoscaler.policy import Disruption
+from autoscaler.stages.guards import Floor, affordable
 from tests.unit.autoscaling import Unknowing, decider, layer, policy, seen
 
 RATIO = {"type": "ratio", "of": "matcher", "one_per": 4}

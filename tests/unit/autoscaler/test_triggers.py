@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from autoscaler.burn import Level
 from autoscaler.decision import Proposal
-from autoscaler.history import History
+from autoscaler.inputs.burn import Level
+from autoscaler.inputs.history import History
+from autoscaler.inputs.signals import Signals, Spread
 from autoscaler.policy import LayerPolicy
-from autoscaler.signals import Signals, Spread
-from autoscaler.triggers import Scene, propose
+from autoscaler.stages.triggers import Scene, propose
 from tests.unit.autoscaling import Knowing, Unknowing, layer, seen, spread
 
 CALM = Level(None, 0.0, 0.0, 1.0, 10.0, False, False)

@@ -8,7 +8,7 @@ from bisect import bisect_left
 
 import pytest
 
-from autoscaler.signals import DELAY_BOUNDS_MS
+from autoscaler.inputs.signals import DELAY_BOUNDS_MS
 from cluster.config import Config, OutputSettings
 from cluster.messages import (
     ACCESS_POINT,

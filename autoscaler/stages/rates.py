@@ -16,7 +16,7 @@ import math
 from collections import deque
 from typing import Final
 
-from autoscaler.history import FRESH, SURGE
+from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from autoscaler.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
 from cluster.messages import MATCHER
 
 FRESH: Final = 2

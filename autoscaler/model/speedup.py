@@ -15,10 +15,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from autoscaler.capacity import CapacityModel, Observation, size_key
-from autoscaler.costs import Load, wakes
 from autoscaler.grid import PARTITIONS
-from autoscaler.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS
+from autoscaler.model.capacity import CapacityModel, Observation, size_key
+from autoscaler.model.costs import Load, wakes
 from cluster.messages import MATCHER
 
 RECENT: Final = 0.01

@@ -17,9 +17,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from autoscaler.costs import Load
 from autoscaler.grid import grid_of
-from autoscaler.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, SliceSignals
+from autoscaler.inputs.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, SliceSignals
+from autoscaler.model.costs import Load
 from cluster.messages import MATCHER
 
 NEARLY_ALL: Final = 0.999

@@ -30,7 +30,16 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from autoscaler.signals import BUCKETS, DELAY_BOUNDS_MS, LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread
+from autoscaler.inputs.signals import (
+    BUCKETS,
+    DELAY_BOUNDS_MS,
+    LAYERS,
+    Histogram,
+    NodeSignals,
+    Signals,
+    SliceSignals,
+    Spread,
+)
 from cluster.errors import KittiwakeError
 
 VERSION: Final = "1"

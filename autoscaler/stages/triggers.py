@@ -20,11 +20,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.burn import Level
-from autoscaler.capacity import OVERLOADED, WAITING_S
 from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
 from autoscaler.grid import HAIR, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
-from autoscaler.history import History, Seen
+from autoscaler.inputs.burn import Level
+from autoscaler.inputs.history import History, Seen
+from autoscaler.inputs.signals import LAYERS
+from autoscaler.model.capacity import OVERLOADED, WAITING_S
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
@@ -36,7 +37,6 @@ from autoscaler.policy import (
     Trigger,
     Utilization,
 )
-from autoscaler.signals import LAYERS
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 OF_LOAD = (Utilization, Slo, Queue)

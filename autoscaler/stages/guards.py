@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from autoscaler.grid import Grid, Ladder
+from autoscaler.inputs.signals import LAYERS, NodeSignals
 from autoscaler.policy import Disruption, Guards
-from autoscaler.signals import LAYERS, NodeSignals
-from autoscaler.triggers import Scene
+from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
 CORES_FULL = 0.9

@@ -11,12 +11,12 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from autoscaler.capacity import LEAST_RATE, CapacityModel, Confidence, observation
-from autoscaler.costs import Interest, Load, prior
 from autoscaler.decision import Prediction, Sizing
 from autoscaler.grid import Grid, Work
-from autoscaler.signals import Signals
-from autoscaler.speedup import Figures, Speedups, karp_flatt
+from autoscaler.inputs.signals import Signals
+from autoscaler.model.capacity import LEAST_RATE, CapacityModel, Confidence, observation
+from autoscaler.model.costs import Interest, Load, prior
+from autoscaler.model.speedup import Figures, Speedups, karp_flatt
 
 LEAST_OBSERVATIONS: Final = 5
 """Nothing is predicted for a layer before so many intervals were observed."""

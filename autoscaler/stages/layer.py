@@ -5,9 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from autoscaler.decision import LayerDecision, Proposal, Stage
-from autoscaler.gates import gate
 from autoscaler.grid import HAIR, Ladder
-from autoscaler.guards import Against, caught_up
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
@@ -18,8 +16,10 @@ from autoscaler.policy import (
     Slo,
     Utilization,
 )
-from autoscaler.rates import Delay, Peaks, Rates, Rise, Stabilization
-from autoscaler.triggers import Scene, busy_in, for_newcomers, propose
+from autoscaler.stages.gates import gate
+from autoscaler.stages.guards import Against, caught_up
+from autoscaler.stages.rates import Delay, Peaks, Rates, Rise, Stabilization
+from autoscaler.stages.triggers import Scene, busy_in, for_newcomers, propose
 from cluster.messages import CONNECTION_POINT
 
 FLOORS = (ConnectionCount, MemoryUse, Ratio)

@@ -38,7 +38,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from autoscaler.grid import partitions_of
-from autoscaler.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS
 from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 

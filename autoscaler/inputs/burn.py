@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
+from autoscaler.inputs.signals import BUCKETS, Histogram, Signals, quantile, share_above
 from autoscaler.policy import Burn, Objective
-from autoscaler.signals import BUCKETS, Histogram, Signals, quantile, share_above
 
 SHORT: Final = 12
 FEW: Final = 20

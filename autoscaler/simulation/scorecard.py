@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from autoscaler.inputs.signals import LAYERS, Histogram, added, share_above
 from autoscaler.policy import ScalingPolicy
-from autoscaler.signals import LAYERS, Histogram, added, share_above
 
 WINDOW_S: Final = 1800.0
 MINUTE_S: Final = 60.0

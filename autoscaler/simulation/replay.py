@@ -26,16 +26,26 @@ from typing import Final
 import msgspec
 
 from autoscaler.controller import Controller
-from autoscaler.costs import Load
 from autoscaler.decider import Decider
 from autoscaler.decision import Forecast
-from autoscaler.fitted import FittedCapacity
-from autoscaler.forecast import PolicyForecast
 from autoscaler.grid import grid_of
-from autoscaler.plant import WORK_MS, Passed, Queues, Resizing, delays, later, silenced, slice_of, spread_over
+from autoscaler.inputs.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, quantile
+from autoscaler.model.costs import Load
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
-from autoscaler.scorecard import Scorecard
-from autoscaler.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, quantile
+from autoscaler.simulation.plant import (
+    WORK_MS,
+    Passed,
+    Queues,
+    Resizing,
+    delays,
+    later,
+    silenced,
+    slice_of,
+    spread_over,
+)
+from autoscaler.simulation.scorecard import Scorecard
+from autoscaler.stages.forecast import PolicyForecast
 from cluster.messages import CONNECTION_POINT, EXIT_POINT
 
 OPERATION_S: Final = 5.0

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
+from autoscaler.inputs.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
 from cluster.metrics.aggregates import TAKEN, backlogs, rate
 from cluster.metrics.observed import Observed

@@ -27,10 +27,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from autoscaler.costs import FLOOR, NAMES, SPREAD, WAKE_SPREAD, Coefficients, Load, Sizes, prior, terms, wakes
 from autoscaler.grid import PARTITIONS, Bounds, Grid, Work, efficient_grids, partitions_of
-from autoscaler.least_squares import LeastSquares
-from autoscaler.signals import LAYERS, Signals
+from autoscaler.inputs.signals import LAYERS, Signals
+from autoscaler.model.costs import FLOOR, NAMES, SPREAD, WAKE_SPREAD, Coefficients, Load, Sizes, prior, terms, wakes
+from autoscaler.model.least_squares import LeastSquares
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 NOISE_FLOOR = 0.01

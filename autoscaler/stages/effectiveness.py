@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.guards import Against
 from autoscaler.policy import Guards
-from autoscaler.triggers import Scene
+from autoscaler.stages.guards import Against
+from autoscaler.stages.triggers import Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16

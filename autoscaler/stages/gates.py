@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import Cost
-from autoscaler.signals import LAYERS
-from autoscaler.triggers import Scene
+from autoscaler.stages.triggers import Scene
 
 MICRO = 1e-9
 

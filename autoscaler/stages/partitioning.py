@@ -16,8 +16,8 @@ from typing import Final
 from autoscaler.decision import LayerDecision, Stage
 from autoscaler.grid import HAIR, Bounds, Grid, Ladder, efficient_grids, grid_of
 from autoscaler.policy import Disruption, MatcherPolicy, Utilization
-from autoscaler.rates import Delay
-from autoscaler.triggers import BUSY, Scene, band, partitions_wanted
+from autoscaler.stages.rates import Delay
+from autoscaler.stages.triggers import BUSY, Scene, band, partitions_wanted
 from cluster.messages import MATCHER
 
 GAIN: Final = 1.25
