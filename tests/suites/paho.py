@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-FOLDER = "paho/interoperability"
+FOLDER = "interoperability"
 FILES = ("client_test.py", "client_test5.py")
 LIMIT_S = 60.0
 QUICKEST = (
@@ -51,7 +51,7 @@ class PahoTest(NamedTuple):
 
 
 def read(folder: Path) -> Iterator[PahoTest]:
-    """Yield all tests below the folder of the suites."""
+    """Yield all tests of a checkout of paho.mqtt.testing."""
     for path in (folder.resolve() / FOLDER / name for name in FILES):
         kind = ""
         for line in path.read_text().splitlines():

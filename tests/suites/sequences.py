@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-FOLDER = "mosquitto/test/broker/data"
+FOLDER = "test/broker/data"
 LIMIT_S = 60.0
 """How long a test may take."""
 ANSWER_S = 2.0
@@ -42,13 +42,16 @@ class Sequence:
     ends: bool
     steps: list[dict[str, Any]] = field(repr=False)
 
+    def __str__(self) -> str:
+        return self.name
+
 
 class Failed(Exception):
     """What a broker has done otherwise."""
 
 
 def read(folder: Path) -> Iterator[Sequence]:
-    """Yield all tests below the folder of the suites."""
+    """Yield all tests of a checkout of Mosquitto."""
     for path in sorted((folder / FOLDER).glob("*.json")):
         for group in json.loads(path.read_text()):
             if group.get("disable"):
