@@ -123,7 +123,7 @@ class Strangers:
         told = [decode_server_frame(one.data[4:]) for one in out if isinstance(one, SendClient)]
         if told:
             return told[-1].code if isinstance(told[-1], frames.Bye) else "welcome"
-        connection = self._edge.machine._shared.connections[number]
+        connection = self._edge.machine.parts.table.connections[number]
         return "judged" if connection.is_judged else "more"
 
     def check(self) -> None:
@@ -131,7 +131,7 @@ class Strangers:
         unknown = self.outcomes.keys() - CODES
         assert not unknown, f"told to strangers: {unknown}"
         machine = self._edge.machine
-        assert not machine._shared.connections, "connections are left"
+        assert not machine.parts.table.connections, "connections are left"
         assert not machine.parts.authentication._attempts, "logins are left"
         assert not machine.parts.authentication._checking, "checks are left"
 

@@ -4,7 +4,7 @@
 
     machine                which part takes what comes in
     parts                  all parts, each made with the others that it calls
-    shared                 what all parts look at: the view, connections, sessions, and the instructions to return
+    state/                 the clock, the views, the client table, the output and the counters
     records                the data of a connection, a session, a change that is underway
 
     connections            sockets: opened, pinged, closed with the reason

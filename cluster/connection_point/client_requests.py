@@ -27,19 +27,21 @@ class ClientRequests:
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self._shared = parts.shared
+        self._membership = parts.membership
+        self._table = parts.table
+        self._out = parts.out
 
     def must_wait(self, connection: Connection, frame: frames.ClientFrame) -> bool:
         """Tell whether the frame has to wait: too much of its kind is underway, or there is a recovery, or the session
         is moving to another connection point, during which its subscriptions must not change."""
         parts = self._parts
         if isinstance(frame, frames.Publish):
-            return self._shared.recovering or not parts.journal.has(connection.publishes_after)
+            return self._membership.recovering or not parts.journal.has(connection.publishes_after)
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
                 return True
-            if self._shared.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
+            if self._membership.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
             if session is None or isinstance(frame, frames.Unsubscribe):
                 return False
@@ -49,7 +51,7 @@ class ClientRequests:
                 or parts.condition_requests.awaits_shared(connection, session, frame)
             )
         if isinstance(frame, frames.SetContext) and connection.session is not None:
-            return self._shared.recovering or parts.contexts.is_full(connection.session)
+            return self._membership.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.Define):
             return parts.condition_requests.must_wait(connection, frame)
         if isinstance(frame, frames.EndTurn) and connection.is_mqtt:
@@ -57,7 +59,7 @@ class ClientRequests:
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Unpublish):
-            return self._shared.recovering or parts.validity.full
+            return self._membership.recovering or parts.validity.full
         return False
 
     def waits_for_filter(self, connection: Connection) -> bool:
@@ -87,7 +89,7 @@ class ClientRequests:
                 if not session.durable.consume(count):
                     raise Refusal("malformed", f"position {count} reported as consumed, which was never sent")
                 session.stalled_ms = None
-                self._shared.touched[session.key & SESSION_MASK] = session
+                self._table.touched[session.key & SESSION_MASK] = session
             case frames.Settle():
                 parts.durable_sessions.settle(session, frame)
             case frames.SetAside():
@@ -101,7 +103,7 @@ class ClientRequests:
                     )
                 if count > before:
                     session.stalled_ms = None
-                self._shared.touched[session.key & SESSION_MASK] = session
+                self._table.touched[session.key & SESSION_MASK] = session
             case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):
                 connection.allowance -= CHANGE_US
             case frames.Subscribe():
@@ -134,7 +136,7 @@ class ClientRequests:
                     raise Refusal("malformed", "EndTurn is for MQTT")
                 connection.allowance -= TURN_US
                 parts.filter_work.spend(connection, cost_us)
-                self._shared.write(session, frames.Done(request))
+                self._out.write(session, frames.Done(request))
             case frames.RenewToken(token):
                 connection.allowance -= TURN_US
                 parts.login.renew(connection, session, token)
@@ -146,7 +148,7 @@ class ClientRequests:
                 parts.connections.forget(connection)
                 if end_session and session.durable is not None:
                     parts.durable_sessions.end(session)
-                self._shared.out.append(CloseClient(connection.number))
+                self._out.append(CloseClient(connection.number))
             case frames.MoveOver(is_whole):
                 parts.fold_moves.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):

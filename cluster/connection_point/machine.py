@@ -8,7 +8,7 @@
                                         exit points
     time, and what is on disk           each part that waits for it
 
-What goes out is gathered in `Shared.out`, in order. This file passes each event on, and does what concerns several
+What goes out is gathered in `Output`, in order. This file passes each event on, and does what concerns several
 parts: rounds, time, and the end of a connection.
 
 Order: publications and subscription changes of a client go to one access point, in the order they came
@@ -67,11 +67,29 @@ class ConnectionPoint:
 
     def __init__(self, slot: int, incarnation: int, config: Config, key: bytes = b"") -> None:
         parts = self.parts = Parts(slot, incarnation, config, key, self._gone)
-        self._shared = parts.shared
+        self._clock = parts.clock
+        self._membership = parts.membership
+        self._table = parts.table
+        self._out = parts.out
+        self._gate = parts.gate
+        self._client_names = parts.client_names
         self._client_requests = ClientRequests(parts)
-        self._turns = Turns(parts.shared, parts.connections, self._client_requests, parts.changes, parts.validity)
+        self._turns = Turns(
+            parts.clock,
+            parts.membership,
+            parts.table,
+            parts.out,
+            parts.connections,
+            self._client_requests,
+            parts.changes,
+            parts.validity,
+        )
         self._mqtt = MqttClients(
-            parts.shared,
+            parts.clock,
+            parts.membership,
+            parts.table,
+            parts.out,
+            parts.gate,
             config,
             parts.connections.connected,
             self._turns.take,
@@ -79,14 +97,27 @@ class ConnectionPoint:
             self._turn,
             self.gauges,
         )
-        self._totals = SessionTotals(parts.shared.sessions)
-        self._conditions = RunningConditions(parts, config, self._turns.take)
+        self._totals = SessionTotals(parts.table.sessions)
+        self._conditions = RunningConditions(
+            config,
+            parts.clock,
+            parts.table,
+            parts.out,
+            parts.public_conditions,
+            parts.journal,
+            parts.resident_sessions,
+            parts.durable_sessions,
+            parts.connections,
+            parts.login,
+            parts.validity,
+            self._turns.take,
+        )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(
             parts, self._turns, self._view_changes, self._conditions, self._retire, self._mqtt.relayed
         )
-        self.counters = parts.shared.counters
-        self.answered = parts.shared.answered
+        self.counters = parts.counters
+        self.answered = parts.answered
 
     def handle(self, event: Event) -> list[Instruction]:
         """Take one event; return what to do about it, in order."""
@@ -128,18 +159,18 @@ class ConnectionPoint:
                 parts.login.report()
                 parts.condition_requests.ask_again()
             case LaneUp(peer):
-                self._shared.client_names.lane_up(peer, self._shared.out)
+                self._client_names.lane_up(peer, self._out)
             case LaneDown(peer):
-                self._shared.client_names.lane_down(peer)
+                self._client_names.lane_down(peer)
             case Stored(upto):
                 for one in parts.journal.stored(upto):
-                    if isinstance(one, DurableSession) and one.number in self._shared.sessions:
-                        self._shared.touched[one.number] = self._shared.sessions[one.number]
+                    if isinstance(one, DurableSession) and one.number in self._table.sessions:
+                        self._table.touched[one.number] = self._table.sessions[one.number]
                 parts.client_departure.see_emptied()
             case DiskFull(is_full):
                 parts.journal.is_disk_full = is_full
             case JournalRestored(memory, now_us):
-                self._shared.time_us = now_us
+                self._clock.time_us = now_us
                 parts.durable_sessions.restore(memory)
                 parts.fold_resumption.restore(memory)
                 parts.session_sender.restore()
@@ -157,11 +188,11 @@ class ConnectionPoint:
     def _turn(self) -> list[Instruction]:
         """Return what is to be done so far."""
         self.parts.forwarder.send_changes()
-        out, self._shared.out = self._shared.out, []
+        out = self._out.take()
         return self._conditions.intercept(out) if self._conditions.runners else out
 
     def _end_round(self) -> None:
-        parts, shared = self.parts, self._shared
+        parts = self.parts
         if parts.changes.replay is not None:
             parts.changes.send_again()
         parts.changes.remove_left()
@@ -177,35 +208,35 @@ class ConnectionPoint:
         parts.contexts.step()
         portion = parts.journal.take()
         if portion is not None:
-            shared.out.append(portion)
+            self._out.append(portion)
         parts.notification_intake.tell()
-        shared.client_names.tell(shared.out)
+        self._client_names.tell(self._out)
         if parts.validity.busy:
-            shared.out.append(Again())
+            self._out.append(Again())
 
     def _retire(self, epoch: int) -> None:
         """Take note that a view change is over; if this connection point is not in the new view, send all it owes."""
         self.parts.barrier.former = None
-        self._shared.out.append(Send(COORDINATOR_PEER, Settled(epoch)))
-        if self._shared.view is not None and self._shared.slot not in self._shared.view.connection_points:
+        self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
+        if self._membership.view is not None and self._membership.slot not in self._membership.view.connection_points:
             self.parts.notification_intake.hurry()
             self._end_round()  # what was gathered is owed as well
-            self._shared.out.append(Flush())
+            self._out.append(Flush())
 
     def _tick(self, now_ms: int) -> None:
-        parts, former_ms = self.parts, self._shared.now_ms
+        parts, former_ms = self.parts, self._clock.now_ms
         if not former_ms:
             parts.connections.begin(now_ms)
         else:
-            self._shared.time_us += 1000 * (now_ms - former_ms)
+            self._clock.time_us += 1000 * (now_ms - former_ms)
         if now_ms // FORGET_MS != former_ms // FORGET_MS:
             parts.initial_delivery.forget_given(FORGET_MS)
             parts.durable_sessions.publish_wills()
             parts.publication_intake.credit.tidy()
             parts.filter_work.tidy()
-            if not self._shared.recovering:
+            if not self._membership.recovering:
                 parts.resident_sessions.forget_marks(now_ms)
-        self._shared.now_ms = now_ms
+        self._clock.now_ms = now_ms
         parts.validity.tick(now_ms)
         parts.publication_intake.tick(former_ms)
         parts.authentication.tick()
@@ -228,7 +259,7 @@ class ConnectionPoint:
 
     def _gone(self, connection: Connection) -> None:
         """Forget a connection that has ended, and its session; a durable session stays, without a connection."""
-        parts, shared = self.parts, self._shared
+        parts = self.parts
         self._publish_will(connection)
         self._turns.forget(connection.number)
         parts.filter_parsing.forget(connection.number)
@@ -239,11 +270,11 @@ class ConnectionPoint:
             return
         number = session.key & SESSION_MASK
         if session.durable is None:
-            shared.sessions.pop(number, None)
-            shared.client_names.end(session.key)
-        shared.touched.pop(number, None)
-        if shared.by_client_id.get(session.client_id) is session:
-            del shared.by_client_id[session.client_id]
+            self._table.sessions.pop(number, None)
+            self._client_names.end(session.key)
+        self._table.touched.pop(number, None)
+        if self._table.by_client_id.get(session.client_id) is session:
+            del self._table.by_client_id[session.client_id]
         parts.sessions.count()
         parts.publication_intake.forget(session)
         parts.notification_intake.release(session, everything=True)
@@ -254,16 +285,16 @@ class ConnectionPoint:
             parts.changes.close_all(session)
             session.subscriptions.held.charge_to(None)
             parts.folds.forget(session)
-        shared.out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
+        self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
         parts.client_departure.see_emptied()
 
     def _publish_will(self, connection: Connection) -> None:
         """Publish what a client has left for its sudden end, if it did not end by itself and its user may still be
         here."""
-        may_publish = self._shared.gate.permission(connection.permission.user, connection.guest) is not None
+        may_publish = self._gate.permission(connection.permission.user, connection.guest) is not None
         for frame in self._mqtt.farewell(connection) if self._mqtt.clients else ():
             if may_publish:
-                self._client_requests.handle(connection, frame, self._shared.time_us)
+                self._client_requests.handle(connection, frame, self._clock.time_us)
 
     def gauges(self) -> dict[str, int]:
         """Return the counters, and what is held at the moment."""

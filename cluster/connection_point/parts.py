@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 from cluster.config import Config
@@ -9,8 +10,11 @@ from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
+from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -26,17 +30,29 @@ from cluster.connection_point.records import Connection
 from cluster.connection_point.rules.conditions.requests import ConditionRequests
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import new_counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from cluster.connection_point.subscribing.filter_judge import FilterJudge
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
+from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_work import FilterWork
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.connection_point.valid.validity import Validity
+from cluster.messages import Definition
+from cluster.users.gate import Gate
+from cluster.wire.sequences import Watermarks
+
+TRACKED_PUBLISHERS = 1_000_000
+"""Maximum number of publishers whose last delivered sequence is tracked, at about 200 bytes each."""
+ANSWERED_KEPT = 4096
 
 
 class Parts:
@@ -48,37 +64,86 @@ class Parts:
     def __init__(
         self, slot: int, incarnation: int, config: Config, key: bytes, gone: Callable[[Connection], None]
     ) -> None:
-        # What all look at, and what is on disk.
-        shared = self.shared = Shared(slot, config, key)
+        # State that several parts use.
+        clock = self.clock = Clock()
+        membership = self.membership = Membership(slot)
+        table = self.table = ClientTable()
+        out = self.out = Output(membership)
+        counters = self.counters = new_counters()
+        gate = self.gate = Gate(key)
+        watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
+        recent = self.recent = Recent()
+        client_names = self.client_names = ClientNames(config.output.path is not None)
+        drop_reports = DropReports(clock, table, out, counters)
+        self.public_conditions: dict[str, Definition] = {}
+        """The conditions, by name, that may read all publications. Any other is visible only to its definer."""
+        self.answered: deque[int] = deque(maxlen=ANSWERED_KEPT)
+        """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
+
+        # State on disk.
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
-        folds = self.folds = Folds(shared, config, journal)
-        resumption = self.fold_resumption = FoldResumption(shared, folds)
+        folds = self.folds = Folds(clock, membership, table, out, counters, config, journal)
+        resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # From clients to access points.
-        validity = self.validity = Validity(slot, incarnation, config, shared.relay, journal)
-        forwarder = self.forwarder = Forwarder(shared)
+        validity = self.validity = Validity(slot, incarnation, config, out.relay, journal)
+        forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
-            shared, journal, validity, forwarder, payload_reader(config)
+            config,
+            clock,
+            membership,
+            table,
+            out,
+            counters,
+            recent,
+            journal,
+            validity,
+            forwarder,
+            payload_reader(config),
         )
-        changes = self.changes = Changes(shared, incarnation, forwarder)
+        changes = self.changes = Changes(membership, table, out, incarnation, forwarder)
 
         # Connections and sessions: how they begin, move to another connection point, and end.
-        connections = self.connections = Connections(shared, publication_intake.tell, gone)
-        departure = self.client_departure = ClientDeparture(shared, changes, validity)
-        sessions = self.sessions = Sessions(shared, incarnation, publication_intake)
-        self.detached_publishers = DetachedPublishers(shared, sessions, publication_intake)
-        mqtt_sessions = self.mqtt_sessions = MqttSessions(shared, journal, self.detached_publishers)
+        connections = self.connections = Connections(
+            config, clock, table, out, counters, gate, drop_reports, publication_intake.tell, gone
+        )
+        departure = self.client_departure = ClientDeparture(clock, membership, table, out, changes, validity)
+        sessions = self.sessions = Sessions(
+            config, clock, membership, table, out, counters, recent, incarnation, publication_intake
+        )
+        self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake)
+        mqtt_sessions = self.mqtt_sessions = MqttSessions(clock, table, out, gate, journal, self.detached_publishers)
         durable_sessions = self.durable_sessions = DurableSessions(
-            shared, resident_sessions, sessions, mqtt_sessions, publication_intake, changes, departure, validity, folds
+            clock,
+            membership,
+            table,
+            out,
+            gate,
+            watermarks,
+            client_names,
+            resident_sessions,
+            sessions,
+            mqtt_sessions,
+            publication_intake,
+            changes,
+            departure,
+            validity,
+            folds,
         )
         receive_permissions = self.receive_permissions = ReceivePermissions(
-            shared, config, changes, durable_sessions, folds
+            clock, membership, table, out, gate, FilterQuotas(), config, changes, durable_sessions, folds
         )
-        self.session_sender = SessionSender(shared, incarnation, resident_sessions, connections, durable_sessions.end)
+        self.session_sender = SessionSender(
+            clock, membership, table, out, watermarks, incarnation, resident_sessions, connections, durable_sessions.end
+        )
         departure.with_sessions(self.session_sender)
         self.session_receiver = SessionReceiver(
-            shared,
+            clock,
+            membership,
+            table,
+            out,
+            client_names,
             resident_sessions,
             sessions,
             changes,
@@ -88,9 +153,12 @@ class Parts:
             validity,
             resumption,
         )
-        authentication = self.authentication = Authentication(shared, connections)
+        authentication = self.authentication = Authentication(clock, table, out, counters, gate, connections)
         self.login = Login(
-            shared,
+            membership,
+            table,
+            out,
+            counters,
             config,
             connections,
             authentication,
@@ -102,11 +170,15 @@ class Parts:
         )
 
         # What clients subscribe to, and what they are sent.
-        self.filter_work = FilterWork(shared)
-        parsing = self.filter_parsing = FilterParsing(shared, receive_permissions.limits)
-        self.barrier = MatcherBarrier(shared, changes, sessions)
+        self.filter_work = FilterWork(clock, table, counters)
+        parsing = self.filter_parsing = FilterParsing(out, receive_permissions.limits)
+        self.barrier = MatcherBarrier(membership, changes, sessions)
         contexts = self.contexts = ContextSwitching(
-            shared,
+            clock,
+            membership,
+            table,
+            out,
+            counters,
             receive_permissions.limits,
             changes,
             self.barrier,
@@ -118,7 +190,15 @@ class Parts:
             folds,
         )
         self.subscription_intake = SubscriptionIntake(
-            shared,
+            config,
+            clock,
+            table,
+            out,
+            counters,
+            client_names,
+            drop_reports,
+            self.public_conditions,
+            self.answered,
             changes,
             journal,
             durable_sessions,
@@ -130,12 +210,24 @@ class Parts:
             parsing,
         )
         self.condition_requests = ConditionRequests(
-            shared, config, self.filter_work, self.filter_parsing, receive_permissions
+            clock, membership, table, out, config, self.filter_work, self.filter_parsing, receive_permissions
         )
-        self.filter_judge = FilterJudge(shared)
-        self.initial_delivery = InitialDelivery(shared, journal, validity, folds)
-        self.notification_intake = NotificationIntake(shared, journal, folds)
-        self.fold_moves = FoldMoves(shared, resumption, changes, validity)
+        self.filter_judge = FilterJudge(clock, table, out)
+        self.initial_delivery = InitialDelivery(
+            config, membership, table, out, counters, watermarks, journal, validity, folds
+        )
+        self.notification_intake = NotificationIntake(clock, table, out, counters, watermarks, journal, folds)
+        self.fold_moves = FoldMoves(clock, membership, table, out, resumption, changes, validity)
         self.notification_writer = NotificationWriter(
-            shared, connections, self.notification_intake, self.initial_delivery, self.fold_moves
+            config,
+            clock,
+            table,
+            out,
+            counters,
+            recent,
+            drop_reports,
+            connections,
+            self.notification_intake,
+            self.initial_delivery,
+            self.fold_moves,
         )

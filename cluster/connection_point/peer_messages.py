@@ -82,7 +82,11 @@ class PeerMessages:
         forwarded: Callable[[int, AboutClient | AboutFigures], None],
     ) -> None:
         self._parts = parts
-        self._shared = parts.shared
+        self._clock = parts.clock
+        self._membership = parts.membership
+        self._table = parts.table
+        self._out = parts.out
+        self._recent = parts.recent
         self._turns = turns
         self._view_changes = view_changes
         self._conditions = conditions
@@ -91,10 +95,14 @@ class PeerMessages:
 
     def take(self, peer: Peer, message: Message) -> None:
         """Do what the message says."""
-        shared, parts, view_changes = self._shared, self._parts, self._view_changes
-        if shared.recovering and shared.view is not None and isinstance(message, Prepare | Commit | Abort):
+        parts, view_changes = self._parts, self._view_changes
+        if (
+            self._membership.recovering
+            and self._membership.view is not None
+            and isinstance(message, Prepare | Commit | Abort)
+        ):
             # The coordinator changes the view, so the recovery is over: Resume was lost as an earlier incarnation died.
-            view_changes.resume(shared.view.epoch)
+            view_changes.resume(self._membership.view.epoch)
         match message:
             case Deliver():
                 parts.notification_intake.deliver(peer.slot, message)
@@ -132,7 +140,7 @@ class PeerMessages:
                 self._retire(epoch)
             case EpochEnd(epoch):
                 parts.client_departure.epoch_end(peer.slot, epoch)
-                shared.out.append(Send(peer, EpochEnded(epoch)))
+                self._out.append(Send(peer, EpochEnded(epoch)))
             case Recover():
                 view_changes.recover(view_of(message))
             case Rebuild():
@@ -147,25 +155,34 @@ class PeerMessages:
                 parts.durable_sessions.register()
                 parts.receive_permissions.take_up_restored()
                 parts.validity.stay()
-                shared.out.append(ServeClients())
+                self._out.append(ServeClients())
             case SessionTaken(client, same_instance):
-                session = shared.sessions.get(client & SESSION_MASK)
+                session = self._table.sessions.get(client & SESSION_MASK)
                 # A client that was asked to move has two sessions for a while and closes this one itself.
                 moves = parts.client_departure.moving is not None and same_instance
-                if session is not None and slot_of(client) == shared.slot and session.key == client and not moves:
+                if (
+                    session is not None
+                    and slot_of(client) == self._membership.slot
+                    and session.key == client
+                    and not moves
+                ):
                     parts.login.take_over(session, same_instance=same_instance)
             case Explain():
-                shared.out.append(Send(peer, self._explained(message)))
+                self._out.append(Send(peer, self._explained(message)))
             case ListClients():
-                shared.out.append(Send(peer, clients_listed(message, shared)))
+                self._out.append(
+                    Send(peer, clients_listed(message, self._membership.slot, self._table, self._clock.now_ms))
+                )
             case ListUsage():
-                shared.out.append(Send(peer, usage_listed(message, shared, parts.filter_work)))
+                self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():
                 parts.login.stops = True  # or clients that are sent away would be back before the port is closed
-                for connection in list(shared.connections.values()):
+                for connection in list(self._table.connections.values()):
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
             case _:
-                raise AssertionError(f"{Peer(CONNECTION_POINT, shared.slot)} got {type(message).__name__} from {peer}")
+                raise AssertionError(
+                    f"{Peer(CONNECTION_POINT, self._membership.slot)} got {type(message).__name__} from {peer}"
+                )
 
     def go_on_reading(self, connection: Connection | None) -> None:
         """Handle what a client has sent while its login was not decided."""
@@ -191,13 +208,14 @@ class PeerMessages:
         parts.client_departure.see_emptied()
 
     def _explained(self, question: Explain) -> Explained:
-        shared = self._shared
-        session = shared.sessions.get(question.client & SESSION_MASK)
+        session = self._table.sessions.get(question.client & SESSION_MASK)
         if session is not None and session.key != question.client:
             session = None
         number = None if session is None else session.connection
-        connection = None if number is None else shared.connections.get(number)
-        publisher = shared.by_client_id.get(question.publisher)
+        connection = None if number is None else self._table.connections.get(number)
+        publisher = self._table.by_client_id.get(question.publisher)
         underway = self._parts.changes.underway.__contains__
         own_form = self._parts.receive_permissions.own_form
-        return explained(question, shared.recent, session, connection, publisher, underway, own_form, shared.time_us)
+        return explained(
+            question, self._recent, session, connection, publisher, underway, own_form, self._clock.time_us
+        )

@@ -25,53 +25,60 @@ from cluster.messages import (
     Switch,
 )
 from cluster.view import View
+from cluster.view.routing import access_point_of
 
 
 class ViewChanges:
-    """Puts views into `Shared`, and has each part do what a new one means to it.
+    """Puts views into `Membership`, and has each part do what a new one means to it.
 
     recovered: the epoch of the last Recover; answers from before it are void.
     """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self._shared = parts.shared
+        self._membership = parts.membership
+        self._table = parts.table
+        self._out = parts.out
         self.recovered = 0
 
     def install(self, view: View) -> None:
         """Serve a first view."""
-        self._shared.view = view
+        self._membership.view = view
         self._look_about()
-        self._shared.rebind(view)
+        self._rebind(view)
 
     def prepare(self, view: View) -> None:
         """Take note of the next view."""
-        self._shared.next = view
+        self._membership.next = view
         self._look_about()
         self._parts.client_departure.view_change()
 
     def commit(self, epoch: int) -> None:
         """Serve the next view; if its access points differ, send clients' traffic to the new ones from here on."""
-        shared = self._shared
-        assert shared.view is not None, "a second view before a first"
-        former = view = shared.view
-        if shared.next is not None and shared.next.epoch == epoch:
-            view = shared.next
-            shared.view, shared.next = view, None
+        assert self._membership.view is not None, "a second view before a first"
+        former = view = self._membership.view
+        if self._membership.next is not None and self._membership.next.epoch == epoch:
+            view = self._membership.next
+            self._membership.view, self._membership.next = view, None
             self._parts.barrier.former = former
         if former.access_points != view.access_points:
             self._parts.forwarder.send_all()
             for slot in sorted({*former.access_points, *view.access_points}):
-                shared.out.append(Send(Peer(ACCESS_POINT, slot), Switch(epoch, [])))
-            shared.rebind(view)
-        shared.out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
+                self._out.append(Send(Peer(ACCESS_POINT, slot), Switch(epoch, [])))
+            self._rebind(view)
+        self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
         self._look_about()
 
     def abort(self, epoch: int) -> None:
         """Forget the next view."""
-        self._shared.next = None
+        self._membership.next = None
         self._look_about()
-        self._shared.out.append(Send(COORDINATOR_PEER, Settled(epoch)))
+        self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
+
+    def _rebind(self, view: View) -> None:
+        """Route each session's traffic through its access point in this view."""
+        for session in self._table.sessions.values():
+            session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.key))
 
     def _look_about(self) -> None:
         """Take note that the view, or the next one, has changed."""
@@ -82,10 +89,10 @@ class ViewChanges:
 
     def recover(self, view: View) -> None:
         """Begin a recovery: forget what was sent to other layers and is not answered."""
-        shared, parts = self._shared, self._parts
-        shared.view, shared.next = view, None
+        parts = self._parts
+        self._membership.view, self._membership.next = view, None
         self.recovered = view.epoch
-        shared.recovering = True
+        self._membership.recovering = True
         parts.resident_sessions.count_anew()
         parts.forwarder.void()
         parts.changes.void()
@@ -95,16 +102,16 @@ class ViewChanges:
         parts.notification_intake.void()
         parts.validity.silence()
         self._look_about()
-        shared.rebind(view)
-        if shared.slot not in view.connection_points:
-            shared.out.append(Flush())
+        self._rebind(view)
+        if self._membership.slot not in view.connection_points:
+            self._out.append(Flush())
 
     def rebuild(self, message: Rebuild) -> None:
         """Send the subscriptions again that new matchers lack; all, if this connection point is new itself."""
-        view = self._shared.view
+        view = self._membership.view
         if view is None or view.epoch != message.epoch:
             return
-        everything = (CONNECTION_POINT, self._shared.slot) in message.replaced
+        everything = (CONNECTION_POINT, self._membership.slot) in message.replaced
         if everything:
             self._parts.durable_sessions.told()
         matchers = {slot for layer, slot in message.replaced if layer == MATCHER and slot in view.matchers}
@@ -112,10 +119,10 @@ class ViewChanges:
 
     def resume(self, epoch: int) -> None:
         """End a recovery: send again what is not acknowledged, and let clients' traffic pass again."""
-        shared, parts = self._shared, self._parts
-        if shared.view is None or shared.view.epoch != epoch or not shared.recovering:
+        parts = self._parts
+        if self._membership.view is None or self._membership.view.epoch != epoch or not self._membership.recovering:
             return
-        shared.recovering = False
+        self._membership.recovering = False
         parts.subscription_intake.changed(parts.changes.outdated())
         parts.changes.send_unsent()
         parts.detached_publishers.resume()

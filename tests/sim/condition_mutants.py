@@ -29,7 +29,7 @@ def condition_changes_instance(replace):
     original = RunningConditions._connect
 
     def connect(self, definition, instance):
-        original(self, definition, new_instance(definition.generation, self._shared.time_us))
+        original(self, definition, new_instance(definition.generation, self._clock.time_us))
 
     replace(RunningConditions, "_connect", connect)
 

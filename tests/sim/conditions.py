@@ -122,7 +122,7 @@ class ConditionWorld(World):
         self.settle(what, lambda: self._content() and self.now_ms >= until_ms and reached())
 
     def _durable(self):
-        return [one.durable for parts in self._parts() for one in parts.shared.sessions.values() if one.durable]
+        return [one.durable for parts in self._parts() for one in parts.table.sessions.values() if one.durable]
 
     def _valid(self):
         entries = (one for parts in self._parts() for one in parts.validity.store.entries(None, 0))

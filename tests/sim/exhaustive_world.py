@@ -580,7 +580,7 @@ class Graph:
         for peer in sorted(self._assembly.roles):
             machine = self.machine_of(peer)
             if isinstance(machine, ConnectionPoint):
-                served, prepared = machine._shared.view, machine._shared.next
+                served, prepared = machine.parts.membership.view, machine.parts.membership.next
                 require(machine.gauges()["in_flight"] == 0, f"{peer} does not know what became of publications")
             else:
                 served, prepared = machine._view, getattr(machine, "_next", None)

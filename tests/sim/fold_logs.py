@@ -241,18 +241,20 @@ class FoldLogs:
 
         def noted_restore(resumption, recovered):
             restore(resumption, recovered)
-            shared = resumption._shared
-            for session in shared.sessions.values():
+            folds = resumption._folds
+            for session in folds._table.sessions.values():
                 for folded in session.folds.values():
                     log = self.of(folded.fold)
-                    log.pauses.append((self.died_us[shared.slot], shared.time_us, len(log.told)))
+                    log.pauses.append((self.died_us[folds._membership.slot], folds._clock.time_us, len(log.told)))
 
         def checked_tick(folds):
-            shared = folds._shared
-            before = shared.counters["told"]
+            before = folds._counters["told"]
             tick(folds)
-            require(not shared.recovering or shared.counters["told"] == before, "told by the clock during a recovery")
-            for session in shared.sessions.values():
+            require(
+                not folds._membership.recovering or folds._counters["told"] == before,
+                "told by the clock during a recovery",
+            )
+            for session in folds._table.sessions.values():
                 for folded in session.folds.values():
                     fold = folded.fold
                     if fold is not None:

@@ -100,7 +100,7 @@ def clock_runs_in_a_recovery(replace: Replace) -> None:
     original = Folds.tick
 
     def tick(self):
-        with patch.object(self._shared, "recovering", False):
+        with patch.object(self._membership, "recovering", False):
             original(self)
 
     replace(Folds, "tick", tick)

@@ -25,7 +25,7 @@ def _remembers(world: World) -> bool:
     return any(
         session.subscriptions.initials
         for _, machine in _machines(world)
-        for session in machine._shared.sessions.values()
+        for session in machine.parts.table.sessions.values()
     )
 
 
@@ -35,8 +35,8 @@ def check_present(world: World) -> None:
         until_ms = world.now_ms + FORGET_MS + 100
         world.settle("what was given is forgotten", lambda: world.now_ms >= until_ms)
     for peer, machine in _machines(world):
-        sessions = machine._shared.sessions.values()
-        strangers = set(machine._shared.client_names._names) - {session.key for session in sessions}
+        sessions = machine.parts.table.sessions.values()
+        strangers = set(machine.parts.client_names._names) - {session.key for session in sessions}
         require(not strangers, f"{peer} knows the names of {len(strangers)} clients that are gone")
         for session in sessions:
             came = machine.parts.initial_delivery._came(session)
@@ -60,7 +60,7 @@ def check_gone(world: World) -> None:
     """Check that nothing is kept when all clients have left. Raises Violation."""
     for peer, machine in _machines(world):
         for name, kept in {
-            "names": machine._shared.client_names._names,
+            "names": machine.parts.client_names._names,
             "publishers with durable sessions": machine.parts.publication_intake._durable,
             "publishers to be told of acknowledgements": machine.parts.publication_intake._untold,
             "durable sessions": machine.parts.resident_sessions._sessions,

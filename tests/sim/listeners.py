@@ -233,7 +233,7 @@ class Listeners:
             if not one.since and self._bursts:
                 self.connect(one)  # early, so that most of the run happens to its rules
         for peer in world.assembly.connection_points() if self._bursts else ():
-            sessions = world.connection_point(peer.slot)._shared.sessions.values()
+            sessions = world.connection_point(peer.slot).parts.table.sessions.values()
             is_awaited = any(folded.awaits_state for session in sessions for folded in session.folds.values())
             clients = [client for client in world.clients if client.state == "open" and not client.unacknowledged]
             if is_awaited and clients and self._bursts and self.rng.random() < 0.5:
@@ -296,7 +296,7 @@ class Listeners:
     def _check_present(self, one: Listener) -> None:
         assert one.line is not None, "it was settled"
         machine = self.world.connection_point(one.line.connection_point)
-        folds = machine._shared.by_client_id[one.client_id].folds
+        folds = machine.parts.table.by_client_id[one.client_id].folds
         for number, rule in enumerate(one.rules):
             fold = folds[number].fold
             assert fold is not None, "no limit was reached"

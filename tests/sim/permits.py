@@ -137,7 +137,7 @@ class Permits:
         if wire.client is None:
             return
         client_id = wire.client.client_id
-        document = self._world.connection_point(peer.slot)._shared.gate._document
+        document = self._world.connection_point(peer.slot).parts.gate._document
         user = document.users[client_id]
         receive = document.roles[user.role].receive
         for body in self._readers.setdefault(wire.number, FrameReader(1 << 26)).feed(data):

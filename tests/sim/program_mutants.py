@@ -33,7 +33,7 @@ def let_go_by_the_first(replace: Replace) -> None:
     original = ClientDeparture.epoch_end
 
     def epoch_end(self: ClientDeparture, exit_point: int, epoch: int) -> None:
-        view = self._shared.view
+        view = self._membership.view
         for slot in () if view is None else view.exit_points:
             original(self, slot, epoch)
 
@@ -45,10 +45,10 @@ def let_go_at_once(replace: Replace) -> None:
     original = ClientDeparture.see_emptied
 
     def see_emptied(self: ClientDeparture) -> None:
-        for number, session in self._shared.sessions.items():
+        for number, session in self._table.sessions.items():
             if session.moved and not session.arrived:
                 session.arrived = True
-                self._shared.touched[number] = session
+                self._table.touched[number] = session
         original(self)
 
     replace(ClientDeparture, "see_emptied", see_emptied)
@@ -131,7 +131,7 @@ def homes_asked_for_once(replace: Replace) -> None:
     original = Login.report
 
     def report(self: Login) -> None:
-        asked = [one for one in self._shared.connections.values() if one.asked is not None]
+        asked = [one for one in self._table.connections.values() if one.asked is not None]
         hellos = [one.asked for one in asked]
         for one in asked:
             one.asked = None
@@ -147,9 +147,9 @@ def homes_untold(replace: Replace) -> None:
     original = Login.report
 
     def report(self: Login) -> None:
-        begin = len(self._shared.out)
+        begin = len(self._out)
         original(self)
-        out = self._shared.out
+        out = self._out
         for place in range(begin, len(out)):
             one = out[place]
             if isinstance(one, Send) and isinstance(one.message, DurableHomes):

@@ -52,12 +52,12 @@ def one_run_not_sent_again(replace: Replace) -> None:
 
     def go_on(self: ViewChanges, epoch: int) -> None:
         oldest = {}
-        for number, session in self._shared.sessions.items():
+        for number, session in self._table.sessions.items():
             if len(session.publications.unacknowledged) > 1:
                 oldest[number] = session.publications.unacknowledged.pop(0)
         original(self, epoch)
         for number, taken in oldest.items():
-            self._shared.sessions[number].publications.unacknowledged.insert(0, taken)
+            self._table.sessions[number].publications.unacknowledged.insert(0, taken)
 
     replace(ViewChanges, "resume", go_on)
 
@@ -67,10 +67,10 @@ def sent_again_in_reverse(replace: Replace) -> None:
     original = ViewChanges.resume
 
     def go_on(self: ViewChanges, epoch: int) -> None:
-        for session in self._shared.sessions.values():
+        for session in self._table.sessions.values():
             session.publications.unacknowledged.reverse()
         original(self, epoch)
-        for session in self._shared.sessions.values():
+        for session in self._table.sessions.values():
             session.publications.unacknowledged.reverse()
 
     replace(ViewChanges, "resume", go_on)
@@ -173,8 +173,8 @@ def renew_missing(replace: Replace) -> None:
 
     def rebuild(self: ViewChanges, message: Any) -> None:
         original(self, message)
-        out = self._shared.out
-        self._shared.out = [one for one in out if not (isinstance(one, Send) and isinstance(one.message, Renew))]
+        out = self._out
+        self._out[:] = [one for one in out if not (isinstance(one, Send) and isinstance(one.message, Renew))]
 
     replace(ViewChanges, "rebuild", rebuild)
 
@@ -260,7 +260,7 @@ def watermarks_not_kept(replace: Replace) -> None:
 
     def recover(self: ViewChanges, view: View) -> None:
         original(self, view)
-        self._shared.watermarks = Watermarks(1000)
+        self._parts.watermarks._upto.clear()
 
     replace(ViewChanges, "recover", recover)
 

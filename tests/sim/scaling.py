@@ -17,7 +17,7 @@ import msgspec
 from cluster.access_point import AccessPoint
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.publishing.books import OUTCOMES
-from cluster.connection_point.shared import DROPPED_FOR
+from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.coordinator.records import State
 from cluster.coordinator.target import PLURALS
 from cluster.exit_point.machine import ExitPoint
@@ -316,7 +316,7 @@ class Scaling:
             self._check_grid(view, last[0].copies if last else self._world.plan.config.layers.matcher_copies)
         for peer, role in assembly.roles.items():
             machine = role.machine
-            own = machine._shared.view if isinstance(machine, ConnectionPoint) else machine._view  # type: ignore[attr-defined]
+            own = machine.parts.membership.view if isinstance(machine, ConnectionPoint) else machine._view  # type: ignore[attr-defined]
             require(isinstance(own, View) and own == view, f"{peer} serves another view")
             if isinstance(machine, Matcher):
                 self._check_matcher(peer, machine, view)

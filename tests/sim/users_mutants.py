@@ -61,7 +61,7 @@ def forms_from_disk_trusted(replace: Replace) -> None:
 
     def take_up(self: ReceivePermissions, session: Session) -> None:
         if session.subscriptions.permission is None:
-            session.subscriptions.permission = self._shared.gate.permission(session.client_id)
+            session.subscriptions.permission = self._gate.permission(session.client_id)
         original(self, session)
 
     replace(ReceivePermissions, "take_up", take_up)

@@ -289,8 +289,8 @@ def connection_point_does_not_switch(replace: Replace) -> None:
 
     def commit(self: ViewChanges, epoch: int) -> None:
         original(self, epoch)
-        out = self._shared.out
-        self._shared.out = [one for one in out if not (isinstance(one, Send) and isinstance(one.message, Switch))]
+        out = self._out
+        self._out[:] = [one for one in out if not (isinstance(one, Send) and isinstance(one.message, Switch))]
 
     replace(ViewChanges, "commit", commit)
 

@@ -27,7 +27,7 @@ import msgspec
 from cluster.config import FoldingSettings, OutputSettings
 from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.shared import DROPPED_FOR
+from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.connection_point.subscribing import receive_permissions
 from cluster.connection_point.valid import validity
 from cluster.matcher import machine as matcher
@@ -358,10 +358,10 @@ class World:
     def _commit(self, peer: Peer, event: Received) -> None:
         """Let a connection point serve the next view; note which sessions' access points it changes."""
         machine = self.connection_point(peer.slot)
-        before = {number: session.access_point for number, session in machine._shared.sessions.items()}
+        before = {number: session.access_point for number, session in machine.parts.table.sessions.items()}
         self.assembly.feed(peer, event)
         changed = {
-            number for number, session in machine._shared.sessions.items() if session.access_point != before[number]
+            number for number, session in machine.parts.table.sessions.items() if session.access_point != before[number]
         }
         for client in self.clients:
             session = client.session
@@ -569,7 +569,7 @@ class World:
 
     def _beyond_the_queue(self, session: Session) -> set[tuple[int, int]]:
         """Return instance and sequence of what waits at the connection point for a place within its limits."""
-        outbox = self.connection_point(session.connection_point)._shared.sessions[session.number].outbox
+        outbox = self.connection_point(session.connection_point).parts.table.sessions[session.number].outbox
         return {
             (entry.chunk.runs[run][1], sequence)
             for entry in outbox._beyond
@@ -586,7 +586,7 @@ class World:
             session = client.session
             if session is None or Peer(CONNECTION_POINT, session.connection_point) not in self.assembly.roles:
                 continue
-            if session.number in self.connection_point(session.connection_point)._shared.sessions:
+            if session.number in self.connection_point(session.connection_point).parts.table.sessions:
                 present.append(session)
         return present
 
@@ -768,7 +768,7 @@ class World:
         flow = self.plan.config.flow
         unacknowledged = sum(client.unacknowledged for client in self.clients) + self.programs.unacknowledged
         for peer in self.assembly.connection_points():
-            for session in self.connection_point(peer.slot)._shared.sessions.values():
+            for session in self.connection_point(peer.slot).parts.table.sessions.values():
                 outbox = session.outbox
                 if session.folds:
                     continue  # what is due at once comes at once
@@ -802,7 +802,7 @@ class World:
             if client.state != "ended":
                 require(client.acknowledged == len(client.publications), f"{client.name}: not all is acknowledged")
         for session in self._present_sessions():
-            outbox = self.connection_point(session.connection_point)._shared.sessions[session.number].outbox
+            outbox = self.connection_point(session.connection_point).parts.table.sessions[session.number].outbox
             arrived = session.client._arrived
             sent = outbox.flight.sent
             require(sent == arrived, f"{session.name()}: {sent} are counted as sent, {arrived} have arrived")
@@ -900,7 +900,7 @@ class World:
             require(
                 not machine.parts.changes.underway, f"{len(machine.parts.changes.underway)} changes are left at {peer}"
             )
-            require(not machine._shared.touched and not machine.parts.forwarder, f"work is left at {peer}")
+            require(not machine.parts.table.touched and not machine.parts.forwarder, f"work is left at {peer}")
             require(
                 machine.parts.publication_intake.credit.publishers == 0,
                 f"{machine.parts.publication_intake.credit.publishers} publishers are left at {peer}",

@@ -18,10 +18,13 @@ import msgspec
 
 from cluster.connection_point.clients.connections import TOKEN_FRAME_BYTES, Connections
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.shared import LOGINS_FOR, Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import LOGINS_FOR, Counters
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Authenticate, Authenticated, Users
 from cluster.users.directory import DirectoryAnswer
-from cluster.users.gate import Check, DirectoryCheck, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
+from cluster.users.gate import Check, DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
 from cluster.wire import frames
 from cluster.wire.frames import Bye
 
@@ -58,8 +61,14 @@ class Authentication:
                have left.
     """
 
-    def __init__(self, shared: Shared, connections: Connections) -> None:
-        self._shared = shared
+    def __init__(
+        self, clock: Clock, table: ClientTable, out: Output, counters: Counters, gate: Gate, connections: Connections
+    ) -> None:
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._gate = gate
         self._connections = connections
         self._attempts: dict[int, Attempt] = {}
         self._checking: dict[int, Attempt] = {}
@@ -67,14 +76,14 @@ class Authentication:
     def judge(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
         """Return the Hello of a client that may come in, with the client id that counts; None if that is not known yet,
         or the client is refused."""
-        if self._shared.gate.is_open:
+        if self._gate.is_open:
             return hello
         request = LoginRequest(
             hello.user, hello.password, hello.client_id, connection.address, connection.certificate_name
         )
         time_ms = connection.now_us // 1000
-        found = self._shared.gate.login(request, time_ms)
-        attempt = Attempt(hello, self._shared.now_ms, time_ms)
+        found = self._gate.login(request, time_ms)
+        attempt = Attempt(hello, self._clock.now_ms, time_ms)
         if isinstance(found, LoggedIn):
             return self._entered(connection, attempt, found)
         connection.is_judged = True
@@ -86,7 +95,7 @@ class Authentication:
         else:
             attempt.check = found
             self._checking[connection.number] = attempt
-            self._shared.out.append(Authenticate(connection.number, found))
+            self._out.append(Authenticate(connection.number, found))
         return None
 
     def _is_full(self, found: LoginRefused | Check) -> bool:
@@ -106,7 +115,7 @@ class Authentication:
         """Take the result of a check; return the client if it may come in."""
         attempt = self._checking.pop(event.connection)
         found = self._checked(attempt, event.result)
-        connection = self._shared.connections.get(event.connection)
+        connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
             return None  # what was found is remembered for the client's next try
         if isinstance(found, LoginRefused):
@@ -118,8 +127,8 @@ class Authentication:
 
     def _checked(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
         assert attempt.check is not None, "an attempt without a check"
-        time_ms = attempt.time_ms + self._shared.now_ms - attempt.began_ms
-        return self._shared.gate.checked(attempt.check, result, time_ms)
+        time_ms = attempt.time_ms + self._clock.now_ms - attempt.began_ms
+        return self._gate.checked(attempt.check, result, time_ms)
 
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
         """Note who the client is; return its Hello without the secret, of which nobody has any more need."""
@@ -131,11 +140,11 @@ class Authentication:
 
     def renew(self, connection: Connection, token: str) -> frames.TokenRenewed:
         """Validate a new token for a connection, and return the answer."""
-        now_ms, user = self._shared.now_ms, connection.permission.user
+        now_ms, user = self._clock.now_ms, connection.permission.user
         if connection.ends_ms is None:
             return frames.TokenRenewed(None, "this login is not by a token")
-        time_ms = max(connection.now_us, self._shared.time_us) // 1000  # the frame may have waited
-        found = self._shared.gate.renew(user, token, time_ms) if len(token) <= TOKEN_FRAME_BYTES else TOO_LONG
+        time_ms = max(connection.now_us, self._clock.time_us) // 1000  # the frame may have waited
+        found = self._gate.renew(user, token, time_ms) if len(token) <= TOKEN_FRAME_BYTES else TOO_LONG
         if isinstance(found, LoginRefused):
             self._connections.refusal_log.write(
                 f"token refused: user {user!r}", connection.address, found.logged_reason
@@ -148,22 +157,22 @@ class Authentication:
 
     def _refuse(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
         attempt.bye = Bye(refused.code, refused.reason)
-        self._shared.counters[LOGINS_FOR["wrong" if refused.code == "login" else refused.code]] += 1
+        self._counters[LOGINS_FOR["wrong" if refused.code == "login" else refused.code]] += 1
         user = f"user {attempt.hello.user[:64]!r}" if attempt.hello.user else "a client"
         self._connections.refusal_log.write(f"login refused: {user}", connection.address, refused.logged_reason)
 
     def tick(self) -> None:
         """Tell clients that they are refused, those included for whom the directory takes too long."""
         for number, attempt in list(self._attempts.items()):
-            late = self._shared.now_ms - attempt.began_ms >= DIRECTORY_MS
+            late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
                 found = self._checked(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
                 if isinstance(found, LoginRefused):
-                    self._refuse(self._shared.connections[number], attempt, found)
+                    self._refuse(self._table.connections[number], attempt, found)
         for number, attempt in list(self._attempts.items()):
-            if attempt.bye is None or self._shared.now_ms - attempt.began_ms < REFUSED_MS:
+            if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:
                 return
-            self._connections.refuse(self._shared.connections[number], attempt.bye)
+            self._connections.refuse(self._table.connections[number], attempt.bye)
 
     def forget(self, number: int) -> None:
         """The connection is no more."""
@@ -174,13 +183,13 @@ class Authentication:
 
         Return the names whose permission has changed.
         """
-        gate = self._shared.gate
+        gate = self._gate
         changed = gate.install(users)
-        logins: list[Connection | Session] = [*self._shared.connections.values(), *self._shared.sessions.values()]
+        logins: list[Connection | Session] = [*self._table.connections.values(), *self._table.sessions.values()]
         for login in logins:
             if login.guest is not None and gate.permission(login.permission.user, login.guest) != login.permission:
                 changed.add(login.permission.user)
-        for connection in list(self._shared.connections.values()):
+        for connection in list(self._table.connections.values()):
             if connection.permission.user not in changed or connection.is_judged:
                 continue
             permission = gate.permission(connection.permission.user, connection.guest)

@@ -11,13 +11,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from cluster.config import Config
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
+from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
 from cluster.messages.ids import SESSION_MASK
+from cluster.users.gate import Gate
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye
@@ -38,54 +44,69 @@ class Connections:
     """
 
     def __init__(
-        self, shared: Shared, last_words: Callable[[Session], None], gone: Callable[[Connection], None]
+        self,
+        config: Config,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        gate: Gate,
+        drop_reports: DropReports,
+        last_words: Callable[[Session], None],
+        gone: Callable[[Connection], None],
     ) -> None:
-        self._shared = shared
+        self._limits = config.client_limits
+        self._flow = config.flow
+        self._timing = config.timing
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._gate = gate
+        self._drop_reports = drop_reports
         self._last_words = last_words
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
-        self._sweep = Sweep(shared.connections, min(PASS_MS, shared.timing.client_heartbeat_ms))
-        self._admission = Admission(shared.limits.failures_per_second)
-        self.refusal_log = RefusalLog(shared)
+        self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
+        self._admission = Admission(self._limits.failures_per_second)
+        self.refusal_log = RefusalLog(clock, out)
 
     def connected(self, number: int, address: str = "", certificate_name: str = "") -> None:
         """Accept a connection; beyond a limit, refuse it, or the one that has waited longest for its Hello."""
-        if len(self._shared.connections) >= self._shared.limits.connections:
-            self._admission.fail(self._shared.now_ms, self._shared.out)
-            self.end(number, Bye("too_many", f"{self._shared.limits.connections} connections are open"))
+        if len(self._table.connections) >= self._limits.connections:
+            self._admission.fail(self._clock.now_ms, self._out)
+            self.end(number, Bye("too_many", f"{self._limits.connections} connections are open"))
             return
-        if len(self._waiting) >= self._shared.limits.waiting_clients:
+        if len(self._waiting) >= self._limits.waiting_clients:
             oldest = next(iter(self._waiting.values()))
-            self.refuse(
-                oldest, Bye("too_many", f"{self._shared.limits.waiting_clients} connections wait for their Hello")
-            )
-        first_frame_bytes = self._shared.limits.first_frame_bytes
-        if self._shared.gate.takes_tokens:
+            self.refuse(oldest, Bye("too_many", f"{self._limits.waiting_clients} connections wait for their Hello"))
+        first_frame_bytes = self._limits.first_frame_bytes
+        if self._gate.takes_tokens:
             first_frame_bytes = max(first_frame_bytes, TOKEN_FRAME_BYTES)
         connection = Connection(
             number,
             FrameReader(first_frame_bytes),
-            self._shared.now_ms,
-            self._shared.now_ms,
-            checked_ms=self._shared.now_ms,
+            self._clock.now_ms,
+            self._clock.now_ms,
+            checked_ms=self._clock.now_ms,
             address=address,
             certificate_name=certificate_name,
         )
-        self._shared.connections[number] = self._waiting[number] = connection
-        self._shared.counters["connections"] = len(self._shared.connections)
+        self._table.connections[number] = self._waiting[number] = connection
+        self._counters["connections"] = len(self._table.connections)
 
     def open_inside(self, number: int) -> Connection:
         """Return a new connection without a socket, for a client inside the connection point. No limit refuses it."""
-        now_ms = self._shared.now_ms
+        now_ms = self._clock.now_ms
         connection = Connection(number, FrameReader(0), now_ms, now_ms, checked_ms=now_ms)
-        self._shared.connections[number] = connection
-        self._shared.counters["connections"] = len(self._shared.connections)
+        self._table.connections[number] = connection
+        self._counters["connections"] = len(self._table.connections)
         return connection
 
     def handshake_failed(self, address: str, reason: str) -> None:
         """Take note of a connection that has ended before there was TLS on it."""
-        self._shared.counters["refused"] += 1
-        self._admission.fail(self._shared.now_ms, self._shared.out)
+        self._counters["refused"] += 1
+        self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
 
     def refuse_too_large(self, connection: Connection, error: FrameTooLargeError) -> None:
@@ -98,16 +119,16 @@ class Connections:
 
     def full(self, number: int, full: bool) -> None:
         """Take note that the client's socket is full, as the client does not read, or has room again."""
-        connection = self._shared.connections.get(number)
+        connection = self._table.connections.get(number)
         if connection is None or connection.ended:
             return
-        connection.full_ms = self._shared.now_ms if full else None
+        connection.full_ms = self._clock.now_ms if full else None
         if full:
             self._sweep.wake(number)
             self.pause(connection)
             return
         if connection.session is not None:
-            self._shared.touched[connection.session.key & SESSION_MASK] = connection.session
+            self._table.touched[connection.session.key & SESSION_MASK] = connection.session
         if not connection.bodies:
             self.resume(connection)
 
@@ -115,58 +136,58 @@ class Connections:
         """Stop reading the client's socket."""
         if not connection.paused:
             connection.paused = True
-            self._shared.out.append(PauseClient(connection.number))
+            self._out.append(PauseClient(connection.number))
 
     def resume(self, connection: Connection) -> None:
         """Read the client's socket again."""
         if connection.paused:
             connection.paused = False
             # It could not be heard meanwhile: its deadlines begin anew.
-            connection.heard_ms = self._shared.now_ms
+            connection.heard_ms = self._clock.now_ms
             if connection.partial_ms is not None:
-                connection.partial_ms = self._shared.now_ms
-            self._shared.out.append(ResumeClient(connection.number))
+                connection.partial_ms = self._clock.now_ms
+            self._out.append(ResumeClient(connection.number))
 
     def end(self, number: int, bye: Bye) -> None:
         """Say why, and close the socket."""
-        self._shared.out.append(SendClient(number, encode_frame(bye)))
-        self._shared.out.append(CloseClient(number))
+        self._out.append(SendClient(number, encode_frame(bye)))
+        self._out.append(CloseClient(number))
 
     def refuse(self, connection: Connection, bye: Bye) -> None:
         """End a connection and its session; the client is first told what was dropped and acknowledged."""
         if connection.session is not None:
-            self._shared.tell_drops(connection.session)
+            self._drop_reports.send(connection.session)
             self._last_words(connection.session)
         if bye.code in (FAILED if connection.session is None else BROKEN):
-            self._admission.fail(self._shared.now_ms, self._shared.out)
-        self._shared.counters["refused"] += 1
-        self._shared.counters["slow_disconnected"] += bye.code == "slow"
+            self._admission.fail(self._clock.now_ms, self._out)
+        self._counters["refused"] += 1
+        self._counters["slow_disconnected"] += bye.code == "slow"
         self.forget(connection)
         self.end(connection.number, bye)
 
     def closed(self, connection: Connection) -> None:
         """The socket is gone."""
         if connection.number in self._waiting and connection.asked is None:
-            self._admission.fail(self._shared.now_ms, self._shared.out)
+            self._admission.fail(self._clock.now_ms, self._out)
         self.forget(connection)
 
     def forget(self, connection: Connection) -> None:
         """Forget a connection that has ended, and its session."""
-        self._shared.connections.pop(connection.number, None)
+        self._table.connections.pop(connection.number, None)
         self._waiting.pop(connection.number, None)
-        self._shared.counters["connections"] = len(self._shared.connections)
+        self._counters["connections"] = len(self._table.connections)
         self._gone(connection)
 
     def logged_in(self, connection: Connection) -> None:
         """Take note that the client has logged in."""
-        connection.reader.limit = self._shared.limits.frame_bytes
+        connection.reader.limit = self._limits.frame_bytes
         self._waiting.pop(connection.number, None)
 
     # Time ---------------------------------------------------------------------------------------------------------
 
     def begin(self, now_ms: int) -> None:
         """Set the times of connections made before the first tick, when the time was not known."""
-        for connection in self._shared.connections.values():
+        for connection in self._table.connections.values():
             connection.since_ms = connection.heard_ms = now_ms
             connection.partial_ms = None if connection.partial_ms is None else now_ms
             connection.full_ms = None if connection.full_ms is None else now_ms
@@ -174,7 +195,7 @@ class Connections:
     def _stall_ms(self, session: Session) -> int:
         """Return how long a client may hold up publishers."""
         own = session.permission.limits.stall_ms
-        return self._shared.flow.stall_ms if own is None else min(own, self._shared.flow.stall_ms)
+        return self._flow.stall_ms if own is None else min(own, self._flow.stall_ms)
 
     def _ping(self, connection: Connection, session: Session) -> None:
         if connection.is_translated:
@@ -183,7 +204,7 @@ class Connections:
         if not connection.pongs and session.publications.next_sequence is not None:
             connection.pinged = session.publications.told
         connection.pongs += 1
-        self._shared.write(session, frames.Ping())
+        self._out.write(session, frames.Ping())
 
     def pong(self, connection: Connection, session: Session) -> None:
         """Take a Pong: the client has read everything that was written before the Ping."""
@@ -196,8 +217,8 @@ class Connections:
     def check(self, former_ms: int) -> None:
         """End connections that have been silent, or have not read, for too long; ping the others. former_ms: the time
         of the tick before."""
-        now_ms, heartbeat_ms = self._shared.now_ms, self._shared.timing.client_heartbeat_ms
-        limits = self._shared.limits
+        now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
+        limits = self._limits
         for connection in self._sweep.portion(now_ms - former_ms):
             pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
             connection.checked_ms = now_ms

@@ -12,7 +12,10 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Connection, Refusal, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.messages import (
     CONNECTION_POINT,
@@ -44,7 +47,10 @@ class Login:
 
     def __init__(
         self,
-        shared: Shared,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
         config: Config,
         connections: Connections,
         authentication: Authentication,
@@ -54,7 +60,11 @@ class Login:
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
     ) -> None:
-        self._shared = shared
+        self._flow = config.flow
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
         self._durable = config.durable
         self._connections = connections
         self._authentication = authentication
@@ -70,7 +80,7 @@ class Login:
     def hello(self, connection: Connection, hello: frames.Hello) -> None:
         """Check the client's first frame, and log it in, or ask first who it is and where its session lives. Raises
         Refusal."""
-        assert self._shared.view is not None, "clients are let in before a view"
+        assert self._membership.view is not None, "clients are let in before a view"
         if hello.version != frames.VERSION:
             raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
         if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
@@ -101,7 +111,7 @@ class Login:
     @property
     def takes_durable(self) -> bool:
         """Whether clients with a durable session are let in at present."""
-        return self._shared.view is not None and not self.stops and not self._client_departure.takes_none
+        return self._membership.view is not None and not self.stops and not self._client_departure.takes_none
 
     def enter(self, connection: Connection, hello: frames.Hello) -> None:
         """Log in a client that may come in, or ask first where its session lives. Raises Refusal."""
@@ -126,8 +136,8 @@ class Login:
 
     def open(self, connection: Connection, hello: frames.Hello) -> None:
         """Log the client in."""
-        assert self._shared.view is not None, "clients are let in before a view"
-        older = self._shared.by_client_id.get(hello.client_id)
+        assert self._membership.view is not None, "clients are let in before a view"
+        older = self._table.by_client_id.get(hello.client_id)
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
@@ -136,8 +146,8 @@ class Login:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.begins_anew and not hello.durable:
             self.forget_durable(hello.client_id)
-            self._shared.out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
-        window = min(hello.receive_window, self._shared.flow.receive_window)
+            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
+        window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection = connection.number
         session.instance = hello.instance
@@ -147,15 +157,15 @@ class Login:
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)
         self._connections.logged_in(connection)
-        self._shared.counters["logins_accepted"] += 1
+        self._counters["logins_accepted"] += 1
         if connection.permission.user:
             connection.counted = connection.permission.user
             self._users[connection.counted] += 1
-        self._shared.by_client_id[hello.client_id] = session
+        self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
         if session.durable is None:
             self._sessions.welcome(session, False, [])
-        self._shared.out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
+        self._out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
 
     def renew(self, connection: Connection, session: Session, token: str) -> None:
         """Extend a login by a new token, whose role then applies to the session."""
@@ -163,13 +173,13 @@ class Login:
         session.guest = connection.guest
         if connection.permission != session.permission:
             self._receive_permissions.hold(session, connection.permission)
-        self._shared.write(session, answer)
+        self._out.write(session, answer)
 
     def forget_durable(self, client_id: str) -> None:
         """End the durable session of an MQTT client that begins anew, unless it is connected to it again."""
         durable = self._resident_sessions.find(client_id)
-        if durable is not None and self._shared.sessions[durable.number].connection is None:
-            self._durable_sessions.end(self._shared.sessions[durable.number])
+        if durable is not None and self._table.sessions[durable.number].connection is None:
+            self._durable_sessions.end(self._table.sessions[durable.number])
 
     def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
         """Refuse what is one too many for a user. is_new: the connection does not replace another one."""
@@ -190,39 +200,39 @@ class Login:
     def take_over(self, older: Session, *, same_instance: bool) -> None:
         """End the client's older connection, as it has logged in again."""
         assert older.connection is not None, f"{older.client_id} is not connected"
-        connection = self._shared.connections[older.connection]
+        connection = self._table.connections[older.connection]
         code = "moved" if same_instance else "taken_over"
         self._connections.refuse(connection, Bye(code, f"client id {older.client_id!r} has connected again"))
 
     def report(self) -> None:
         """Tell the coordinator who is logged in and which durable sessions are here: it may be a new incarnation."""
-        asked = [(one.number, one.asked) for one in self._shared.connections.values() if one.asked is not None]
+        asked = [(one.number, one.asked) for one in self._table.connections.values() if one.asked is not None]
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
-        self._shared.out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
+        self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
         self._asking.clear()  # an earlier incarnation may never have answered
         for number, hello in asked:
             self._ask(number, hello)
-        for session in self._shared.by_client_id.values():
+        for session in self._table.by_client_id.values():
             opened = SessionOpened(session.client_id, session.key, session.instance)
-            self._shared.out.append(Send(COORDINATOR_PEER, opened))
+            self._out.append(Send(COORDINATOR_PEER, opened))
 
     def _ask(self, connection: int, hello: frames.Hello) -> None:
         self._asking[hello.client_id] += 1
-        self._shared.out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
+        self._out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
 
     def home_found(self, message: HomeFound) -> Connection | None:
         """Take the coordinator's answer where a durable session is: log the client in if it is here, or send it there.
         Return the connection if its client is logged in now."""
         client_id, home, address = message.client_id, message.home, message.address
-        connection = self._shared.connections.get(message.connection)
+        connection = self._table.connections.get(message.connection)
         hello = None if connection is None else connection.asked
         _take_off(self._asking, client_id)
         if connection is None or hello is None or hello.client_id != client_id:
-            if home == self._shared.slot:
+            if home == self._membership.slot:
                 self._not_begun(client_id)
             return None
         connection.asked = None
-        if home != self._shared.slot:
+        if home != self._membership.slot:
             if address:
                 connection.home = home
                 bye = Bye("redirect", f"the durable session lives at {Peer(CONNECTION_POINT, home)}", address)
@@ -246,7 +256,7 @@ class Login:
         """Tell the coordinator that a session, which was to begin here, has not: its client has gone. Not if another
         connection of the client waits for the same answer."""
         if self._resident_sessions.find(client_id) is None and client_id not in self._asking:
-            self._shared.out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
+            self._out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
 
 
 def _take_off(counts: Counter[str], name: str) -> None:

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from cluster.config import Config
 from cluster.connection_point.delivery.queue.outbox import Outbox
+from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.rules.session_rules import ComingState
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK
 from cluster.view.routing import access_point_of
@@ -20,8 +26,28 @@ SESSIONS_PER_INCARNATION = 1 << 20
 class Sessions:
     """Makes sessions. Each incarnation has a range of numbers of its own, so that none of an earlier one comes back."""
 
-    def __init__(self, shared: Shared, incarnation: int, publication_intake: PublicationIntake) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        recent: Recent,
+        incarnation: int,
+        publication_intake: PublicationIntake,
+    ) -> None:
+        self._limits = config.client_limits
+        self._flow = config.flow
+        self._timing = config.timing
+        self._stores = config.output.path is not None
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._recent = recent
         self._publication_intake = publication_intake
         self._next_number = incarnation * SESSIONS_PER_INCARNATION & SESSION_MASK
 
@@ -30,76 +56,76 @@ class Sessions:
         while True:
             number = self._next_number
             self._next_number = self._next_number + 1 & SESSION_MASK
-            if number not in self._shared.sessions and not self._publication_intake.knows(number):
+            if number not in self._table.sessions and not self._publication_intake.knows(number):
                 return number
 
     def new(self, hello: frames.Hello, window: int) -> Session:
         """Return a new session, which has no connection yet."""
-        assert self._shared.view is not None, "a session before a view"
+        assert self._membership.view is not None, "a session before a view"
         number = self.number()
-        key = client_key(self._shared.slot, number)
-        session = self._shared.sessions[number] = Session(
+        key = client_key(self._membership.slot, number)
+        session = self._table.sessions[number] = Session(
             None,
             hello.client_id,
             key,
             hello.instance,
-            Peer(ACCESS_POINT, access_point_of(self._shared.view, key)),
+            Peer(ACCESS_POINT, access_point_of(self._membership.view, key)),
             self.outbox(window),
             publications=ClientPublications(key),
         )
         if hello.moving and not hello.durable:
             session.rules.coming = ComingState()
-        session.outbox.drops.on_drop = self._shared.recent.watcher(key)
+        session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 
     def outbox(self, window: int) -> Outbox:
         """Return an empty queue for a client that takes `window` notifications at once."""
         return Outbox(
             window=window,
-            flight_bytes=self._shared.flow.flight_bytes,
-            queue_messages=self._shared.flow.queue_messages,
-            queue_bytes=self._shared.flow.queue_bytes,
-            frame_bytes=self._shared.limits.frame_bytes,
+            flight_bytes=self._flow.flight_bytes,
+            queue_messages=self._flow.queue_messages,
+            queue_bytes=self._flow.queue_bytes,
+            frame_bytes=self._limits.frame_bytes,
         )
 
     def count(self) -> None:
         """Update the counter of sessions that have a connection."""
-        self._shared.counters["sessions"] = len(self._shared.by_client_id)
+        self._counters["sessions"] = len(self._table.by_client_id)
 
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
         """Answer Hello. listed: the subscriptions of a session that is resumed."""
         window, window_bytes = self._publication_intake.credit.begin(session)
-        connection = None if session.connection is None else self._shared.connections[session.connection]
+        connection = None if session.connection is None else self._table.connections[session.connection]
         is_renamed = connection is not None and connection.is_renamed
-        self._shared.write(
+        self._out.write(
             session,
             frames.Welcome(
                 frames.VERSION,
                 session.key & SESSION_MASK if session.durable is None else session.durable.name,
-                self._shared.timing.client_heartbeat_ms,
+                self._timing.client_heartbeat_ms,
                 window,
                 window_bytes,
-                self._shared.limits.frame_bytes,
-                self._shared.limits.attributes,
-                self._shared.limits.string_bytes,
-                self._shared.limits.subscriptions,
+                self._limits.frame_bytes,
+                self._limits.attributes,
+                self._limits.string_bytes,
+                self._limits.subscriptions,
                 resumed,
                 columns.pack(columns.UINT32, sorted(session.subscriptions.held)) if resumed else b"",
                 len(listed),
-                self._shared.stores,
+                self._stores,
                 session.durable is not None,
                 True,
-                self._shared.flow.flight_bytes,
+                self._flow.flight_bytes,
                 session.client_id if is_renamed else "",
                 replaces=True,
                 context=session.context,
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
-                ends_in_ms=None if connection is None else connection.ends_in_ms(self._shared.now_ms),
+                ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
             ),
         )
-        for held in _portions(listed, self._shared.limits.frame_bytes):
-            self._shared.write(session, held)
+        for held in _portions(listed, self._limits.frame_bytes):
+            self._out.write(session, held)
 
 
 def _portions(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterator[frames.Held]:

@@ -11,7 +11,10 @@ from __future__ import annotations
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.records import TURN_US, Connection, Refusal
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import CodecError
@@ -42,13 +45,19 @@ class Turns:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
         connections: Connections,
         client_requests: ClientRequests,
         changes: Changes,
         validity: Validity,
     ) -> None:
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._connections = connections
         self._client_requests = client_requests
         self._changes = changes
@@ -59,7 +68,7 @@ class Turns:
 
     def closed(self, number: int) -> None:
         """The client's socket is gone."""
-        connection = self._shared.connections.get(number)
+        connection = self._table.connections.get(number)
         if connection is None:
             return
         if connection.bodies and connection.session is not None:
@@ -71,11 +80,11 @@ class Turns:
 
     def take(self, event: ClientBytes) -> None:
         """Take what has come of a client."""
-        connection = self._shared.connections.get(event.connection)
+        connection = self._table.connections.get(event.connection)
         if connection is None:
             return  # already told to close
-        connection.heard_ms = self._shared.now_ms
-        connection.now_us = self._shared.time_us = event.now_us
+        connection.heard_ms = self._clock.now_ms
+        connection.now_us = self._clock.time_us = event.now_us
         try:
             bodies = connection.reader.feed(event.data)
         except FrameTooLargeError as error:
@@ -84,7 +93,7 @@ class Turns:
         if bodies or not connection.reader.pending:
             connection.partial_ms = None
         if connection.reader.pending and connection.partial_ms is None:
-            connection.partial_ms = self._shared.now_ms
+            connection.partial_ms = self._clock.now_ms
         connection.bodies.extend(bodies)
         connection.allowance -= len(bodies) // FRAMES_PER_US
         if bodies and connection.number not in self._behind:
@@ -103,7 +112,7 @@ class Turns:
                 bodies.popleft()
                 connection.allowance -= FRAME_US
                 self._client_requests.handle(connection, frame, connection.now_us)
-                if number not in self._shared.connections:
+                if number not in self._table.connections:
                     return
         except CodecError as error:
             self._connections.refuse(connection, Bye("malformed", str(error)))
@@ -148,7 +157,7 @@ class Turns:
                 self._spent[number] = connection
         if not self._behind:
             return
-        may_go_on = not self._shared.recovering and not self._changes.full and not self._validity.full
+        may_go_on = not self._membership.recovering and not self._changes.full and not self._validity.full
         left = ROUND_US_MOST
         for number, connection in list(self._behind.items()):
             if left <= 0:
@@ -162,7 +171,7 @@ class Turns:
                 self.work(connection)
                 left -= before - connection.allowance
         if self.has_more():
-            self._shared.out.append(Again())
+            self._out.append(Again())
 
     def has_more(self) -> bool:
         """Tell whether some client's frames wait for nothing but the next round."""

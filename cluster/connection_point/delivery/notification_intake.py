@@ -24,10 +24,14 @@ from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.audience import addressed, has_results, takes_results_only
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial import admitted
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 from cluster.messages.ids import SESSION_MASK
+from cluster.wire.sequences import Watermarks
 
 LONG_RUN = 32
 """From this average length on, duplicates are found run by run and not publication by publication."""
@@ -44,8 +48,21 @@ class NotificationIntake:
     _recoveries: how many recoveries there were; a token from before one means nothing after it.
     """
 
-    def __init__(self, shared: Shared, journal: Journal, folds: Folds) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        watermarks: Watermarks,
+        journal: Journal,
+        folds: Folds,
+    ) -> None:
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._watermarks = watermarks
         self._folds = folds
         self._journal = journal
         self.held: dict[tuple[int, int], int] = {}
@@ -59,13 +76,13 @@ class NotificationIntake:
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)
-        sessions = self._shared.sessions
+        sessions = self._table.sessions
         if len(run_of) >= LONG_RUN * len(names):
-            doubles = self._shared.watermarks.take_runs(names, run_of, sequence_of)
+            doubles = self._watermarks.take_runs(names, run_of, sequence_of)
         else:
-            doubles = self._shared.watermarks.take(map(names.__getitem__, run_of), sequence_of)
+            doubles = self._watermarks.take(map(names.__getitem__, run_of), sequence_of)
         if doubles:
-            self._shared.counters["duplicates"] += len(doubles)
+            self._counters["duplicates"] += len(doubles)
         held: set[int] = set()
         for number, chunk, used, chosen in shares(message, names):
             session = sessions.get(number)
@@ -92,7 +109,7 @@ class NotificationIntake:
             if session.durable is not None and len(chunk):
                 self._note_taken(chunk)  # also if nothing of it is queued: a fold often tells nothing
             elif session.folds:
-                session.rules.note(chunk.runs, self._shared.watermarks, self._shared.now_ms)
+                session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
             if session.context_filters is not None and len(chunk):
                 chunk = session.context_filters.admitted(chunk)  # it may add hits, so `addressed` comes after it
             if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
@@ -125,7 +142,7 @@ class NotificationIntake:
                 self._hold(exit_point, session, position, runs, used, held)
             return
         position = session.outbox.push(chunk)
-        self._shared.touched[session.key & SESSION_MASK] = session
+        self._table.touched[session.key & SESSION_MASK] = session
         if not session.outbox.admits(position):
             self._hold(exit_point, session, position, runs, used, held)
 
@@ -208,7 +225,7 @@ class NotificationIntake:
     def _note_taken(self, chunk: Chunk) -> None:
         """Write to disk how far each publisher was received, so that a later incarnation leaves out doubles."""
         for publisher, instance, _ in chunk.runs:
-            self._journal.write(Took(publisher, instance, self._shared.watermarks.upto((publisher, instance))))
+            self._journal.write(Took(publisher, instance, self._watermarks.upto((publisher, instance))))
 
     def hurry(self) -> None:
         """Have the next `tell` also return the tokens that can wait."""
@@ -222,7 +239,7 @@ class NotificationIntake:
         if self._is_due:
             self._is_due = False
             for exit_point, tokens in self._delivered.items():
-                self._shared.out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
+                self._out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
             self._delivered = {}
 
     def void(self) -> None:
@@ -230,6 +247,6 @@ class NotificationIntake:
         self._recoveries += 1
         self.held = {}
         self._delivered = {}
-        for session in self._shared.sessions.values():
+        for session in self._table.sessions.values():
             session.holds.clear()
             session.stalled_ms = None

@@ -10,12 +10,18 @@ One frame for each would cost as much as the notification.
 
 from __future__ import annotations
 
+from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
+from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.records import Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters, count_drops
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.wire.frames import Bye
 
@@ -31,14 +37,26 @@ class NotificationWriter:
 
     def __init__(
         self,
-        shared: Shared,
+        config: Config,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        recent: Recent,
+        drop_reports: DropReports,
         connections: Connections,
         notification_intake: NotificationIntake,
         initial_delivery: InitialDelivery,
         fold_moves: FoldMoves,
     ) -> None:
         self._fold_moves = fold_moves
-        self._shared = shared
+        self._flow = config.flow
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._recent = recent
+        self._drop_reports = drop_reports
         self._connections = connections
         self._notification_intake = notification_intake
         self._initial_delivery = initial_delivery
@@ -47,26 +65,25 @@ class NotificationWriter:
     def tick(self) -> None:
         """Have the next `flush` tell clients of drops that were kept back for long enough."""
         for number, session in list(self._untold.items()):
-            if self._shared.sessions.get(number) is not session:
+            if self._table.sessions.get(number) is not session:
                 del self._untold[number]
             elif self._is_due(session):
                 del self._untold[number]
-                self._shared.touched[number] = session
+                self._table.touched[number] = session
 
     def _is_due(self, session: Session) -> bool:
-        return session.told_ms is None or self._shared.now_ms - session.told_ms >= DROPS_TOLD_MS
+        return session.told_ms is None or self._clock.now_ms - session.told_ms >= DROPS_TOLD_MS
 
     def has_more(self) -> bool:
         """Tell whether notifications wait in a session that was touched since the last `flush`."""
-        touched = self._shared.touched.values()
+        touched = self._table.touched.values()
         return any((one.outbox if one.durable is None else one.durable).queued for one in touched)
 
     def flush(self) -> None:
         """Write what there is for the sessions that were touched in this round."""
-        shared = self._shared
-        if not shared.touched:
+        if not self._table.touched:
             return
-        touched, shared.touched = shared.touched, {}
+        touched, self._table.touched = self._table.touched, {}
         for number, session in touched.items():
             if session.durable is not None:
                 self._flush_durable(session, session.durable)
@@ -77,39 +94,39 @@ class NotificationWriter:
                 # Once a round and not once a close: a client may close thousands.
                 subscriptions.closed_now = False
                 session.outbox.keep(subscriptions.live)
-            readable = shared.connections[session.connection].full_ms is None
+            readable = self._table.connections[session.connection].full_ms is None
             if subscriptions.serving and readable:
                 self._initial_delivery.give(number, session)
             if readable and not subscriptions.serving:
                 chunks = session.outbox.take()
                 if chunks:
-                    shared.tell_drops(session)
-                    shared.recent.sent(session.key, session.outbox.flight.sent - sum(map(len, chunks)), chunks)
+                    self._drop_reports.send(session)
+                    self._recent.sent(session.key, session.outbox.flight.sent - sum(map(len, chunks)), chunks)
                 for chunk in chunks:
-                    shared.counters["notifications"] += len(chunk)
-                    shared.write(session, chunk.frame())
+                    self._counters["notifications"] += len(chunk)
+                    self._out.write(session, chunk.frame())
             self._settle(number, session)
             if session.outbox.overflowed:
-                self._connections.refuse(shared.connections[session.connection], self._overflow())
+                self._connections.refuse(self._table.connections[session.connection], self._overflow())
                 continue
             if session.holds:
                 self._notification_intake.release(session)
             has_all = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
             if has_all and self._fold_moves.hand_over(session):
                 bye = Bye("moved", "all that was underway has come")
-                self._connections.refuse(shared.connections[session.connection], bye)
+                self._connections.refuse(self._table.connections[session.connection], bye)
 
     def _settle(self, number: int, session: Session) -> None:
         """Apply the policies to what could not be written; count what was dropped, and tell the client in time."""
-        self._shared.count_drops(session.outbox.settle())
+        count_drops(self._counters, session.outbox.settle())
         if session.outbox.drops:
             if self._is_due(session):
-                self._shared.tell_drops(session)
+                self._drop_reports.send(session)
             else:
                 self._untold[number] = session
 
     def _overflow(self) -> Bye:
-        limits = f"{self._shared.flow.queue_messages} notifications or {self._shared.flow.queue_bytes} bytes"
+        limits = f"{self._flow.queue_messages} notifications or {self._flow.queue_bytes} bytes"
         return Bye("slow", f"policy disconnect: more than {limits} wait, the limit of a client's queue")
 
     def _flush_durable(self, session: Session, durable: DurableSession) -> None:
@@ -118,19 +135,19 @@ class NotificationWriter:
             durable.keep(session.subscriptions.live)
         if session.subscriptions.serving:
             self._initial_delivery.queue(durable.number, session, durable)
-        connection = None if session.connection is None else self._shared.connections[session.connection]
+        connection = None if session.connection is None else self._table.connections[session.connection]
         if connection is not None and session.greeting is None and connection.full_ms is None:
             for portion in durable.take(session.guard):
-                self._shared.counters["notifications"] += len(portion)
+                self._counters["notifications"] += len(portion)
                 session.traffic.durable_sent += len(portion)
-                self._shared.counters["redelivered"] += sum(portion.again)
-                self._shared.write(session, portion.frame())
+                self._counters["redelivered"] += sum(portion.again)
+                self._out.write(session, portion.frame())
             for drops in durable.take_drops():
-                self._shared.write(session, drops)
+                self._out.write(session, drops)
         dropped, dead = durable.take_counts()
         session.traffic.durable_dropped += dropped + dead
-        self._shared.counters["dropped"] += dropped
-        self._shared.counters["dropped_quota"] += dropped
-        self._shared.counters["dead_letters"] += dead
+        self._counters["dropped"] += dropped
+        self._counters["dropped_quota"] += dropped
+        self._counters["dead_letters"] += dead
         if session.holds:
             self._notification_intake.release(session)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from functools import partial
 
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import group_member
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -22,7 +23,10 @@ from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import ContextFilters
 from cluster.connection_point.valid.validity import Validity
@@ -37,7 +41,9 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK
+from cluster.users.gate import Gate
 from cluster.wire import columns, frames
+from cluster.wire.sequences import Watermarks
 
 
 class DurableSessions:
@@ -46,7 +52,13 @@ class DurableSessions:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        gate: Gate,
+        watermarks: Watermarks,
+        client_names: ClientNames,
         resident_sessions: ResidentSessions,
         sessions: Sessions,
         mqtt_sessions: MqttSessions,
@@ -57,7 +69,13 @@ class DurableSessions:
         folds: Folds,
     ) -> None:
         self._folds = folds
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._gate = gate
+        self._watermarks = watermarks
+        self._client_names = client_names
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._sessions = sessions
@@ -72,7 +90,7 @@ class DurableSessions:
     def restore(self, recovered: Recovered) -> None:
         """Take over the sessions that an earlier incarnation of this slot has left on disk."""
         for publisher, instance, sequence in recovered.took:
-            self._shared.watermarks.raise_to((publisher, instance), sequence)
+            self._watermarks.raise_to((publisher, instance), sequence)
         for durable in self._resident_sessions.restore(recovered):
             session = self.detached(durable, Peer(ACCESS_POINT, 0))
             for number, held in durable.subscriptions.items():
@@ -84,10 +102,10 @@ class DurableSessions:
 
     def detached(self, durable: DurableSession, access_point: Peer) -> Session:
         """Return a session without a connection."""
-        session = self._shared.sessions[durable.number] = Session(
+        session = self._table.sessions[durable.number] = Session(
             None,
             durable.client_id,
-            client_key(self._shared.slot, durable.number),
+            client_key(self._membership.slot, durable.number),
             durable.instance,
             access_point,
             self._sessions.outbox(1),
@@ -129,11 +147,11 @@ class DurableSessions:
             session.subscriptions.serving, session.subscriptions.initials = durable.serving, durable.initials
             session.context = durable.context
         else:
-            session = self._shared.sessions[durable.number]
+            session = self._table.sessions[durable.number]
             if hello.session != durable.name:
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
         number = self._sessions.number()
-        session.publications.key = client_key(self._shared.slot, number)
+        session.publications.key = client_key(self._membership.slot, number)
         self._publication_intake.begin(number, session)
         durable.attach(
             window,
@@ -157,7 +175,7 @@ class DurableSessions:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
             self._sessions.welcome(session, *greeting)
-            self._shared.touched[durable.number] = session
+            self._table.touched[durable.number] = session
 
     def detach(self, session: Session, durable: DurableSession) -> None:
         """Take note that the connection has ended; the session stays."""
@@ -165,15 +183,15 @@ class DurableSessions:
         session.greeting = None
         self._changes.tell_groups(session)
         self._publication_intake.end(session)
-        durable.detach(self._shared.now_ms or None)  # there is no clock before the first tick
+        durable.detach(self._clock.now_ms or None)  # there is no clock before the first tick
         self._mqtt_sessions.publish_will_if_due(durable)
-        self._shared.touched[durable.number] = session
+        self._table.touched[durable.number] = session
 
     def end(self, session: Session) -> None:
         """End a session that its client has closed, that has expired, or that has moved to another connection point."""
         self._mqtt_sessions.publish_will(session)
         self.discard(session)
-        self._shared.out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
+        self._out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
         self._client_departure.ended(session)
 
     def discard(self, session: Session) -> None:
@@ -181,9 +199,9 @@ class DurableSessions:
         durable = session.durable
         assert durable is not None, "not durable"
         self._unregistered = [one for one in self._unregistered if one is not session]
-        del self._shared.sessions[durable.number]
-        self._shared.client_names.end(session.key)
-        self._shared.touched.pop(durable.number, None)
+        del self._table.sessions[durable.number]
+        self._client_names.end(session.key)
+        self._table.touched.pop(durable.number, None)
         for initial in durable.serving.values():
             self._validity.forget(durable.number, initial)
         self._folds.forget(session)
@@ -200,13 +218,13 @@ class DurableSessions:
         if any(len(column) % 8 for column in packed):
             raise Refusal("malformed", "the columns of Settle are not of uint64")
         acknowledged, handed, refused = (columns.unpack(columns.UINT64, column) for column in packed)
-        now_ms = self._shared.now_ms
+        now_ms = self._clock.now_ms
         if not (durable.acknowledge(acknowledged) and durable.count_handed(handed) and durable.refuse(refused, now_ms)):
             raise Refusal("malformed", "Settle names a position that was never sent")
         if durable.has_delayed:
             self._retrying[durable.number] = durable
         session.stalled_ms = None
-        self._shared.touched[durable.number] = session
+        self._table.touched[durable.number] = session
 
     def set_aside(self, session: Session, frame: frames.SetAside) -> int:
         """Set aside the subscriptions that no program reads, as the client asks, and answer when that is on disk.
@@ -219,16 +237,16 @@ class DurableSessions:
         numbers = columns.unpack(columns.UINT32, frame.numbers)
         if any(number in durable.serving for number in numbers):
             reason = "one of the subscriptions is still being given what is valid"
-            self._shared.write(session, frames.Refused(frame.request, "serving", reason, None, None))
+            self._out.write(session, frames.Refused(frame.request, "serving", reason, None, None))
             return 0
         moved = durable.set_aside(numbers, frozenset(columns.unpack(columns.UINT64, frame.kept)))
         self._journal.then(partial(self._has_set_aside, session, session.connection, frame.request))
-        self._shared.touched[durable.number] = session
+        self._table.touched[durable.number] = session
         return moved
 
     def _has_set_aside(self, session: Session, connection: int | None, request: int) -> None:
         if connection == session.connection:
-            self._shared.write(session, frames.Done(request))
+            self._out.write(session, frames.Done(request))
 
     def told(self) -> None:
         """Take note that a recovery sends all subscriptions to the matchers, the restored ones included."""
@@ -236,25 +254,25 @@ class DurableSessions:
 
     def publish_wills(self) -> None:
         """Publish the wills that are due; during a recovery they stay on disk."""
-        if not self._shared.recovering:
+        if not self._membership.recovering:
             for durable in self._resident_sessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
     def tick(self) -> None:
         """Retry refused notifications that are due, and end expired sessions."""
         for number, durable in list(self._retrying.items()):
-            durable.retry_due(self._shared.now_ms)
+            durable.retry_due(self._clock.now_ms)
             if not durable.has_delayed:
                 del self._retrying[number]
         if self._journal.is_disk_full:
             # Their windows move only with the disk, so these clients are not the slow ones.
             for durable in self._resident_sessions:
-                self._shared.sessions[durable.number].stalled_ms = None
+                self._table.sessions[durable.number].stalled_ms = None
         self._expire()
 
     def _expire(self) -> None:
         """End the sessions that have been without a connection for too long, and those of users that were removed."""
-        if self._shared.view is None:
+        if self._membership.view is None:
             return  # nothing can be sent to the matchers yet
-        for durable in self._resident_sessions.expired(self._shared.now_ms, self._shared.gate):
-            self.end(self._shared.sessions[durable.number])
+        for durable in self._resident_sessions.expired(self._clock.now_ms, self._gate):
+            self.end(self._table.sessions[durable.number])

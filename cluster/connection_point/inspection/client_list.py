@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from cluster.connection_point.records import Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
@@ -22,21 +22,21 @@ FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 
 
-def clients_listed(question: ListClients, shared: Shared) -> Explained:
+def clients_listed(question: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
     """Return the first clients that fit the question, and counts of all that do; see `Admin.clients`.
 
     Cost: linear in the sessions of this connection point.
     """
     prefix = question.prefix
-    fitting = [one for one in shared.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
+    fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
     for session in fitting:
-        measure_rates(session, shared.now_ms)
+        measure_rates(session, now_ms)
     amount = _AMOUNTS[question.order]
     first = heapq.nsmallest(question.top, fitting, key=lambda session: (-amount(session), session.client_id))
-    rows = [_row(session, shared, with_filters=session.client_id == prefix) for session in first]
+    rows = [_row(session, slot, table, with_filters=session.client_id == prefix) for session in first]
     counts = {
         "total": len(fitting),
-        "behind": sum(_is_behind(session, shared) for session in fitting),
+        "behind": sum(_is_behind(session, table) for session in fitting),
         "holding": sum(1 for session in fitting if session.holds),
     }
     return Explained(question.question, msgspec.json.encode({**counts, "clients": rows}))
@@ -69,12 +69,12 @@ def _waiting(session: Session) -> int:
     return outbox.queued + outbox.flight.sent - outbox.flight.consumed
 
 
-def _is_behind(session: Session, shared: Shared) -> bool:
+def _is_behind(session: Session, table: ClientTable) -> bool:
     """Tell whether notifications are queued because a connected client does not take them."""
     queue = session.outbox if session.durable is None else session.durable
     if not queue.queued or session.connection is None:
         return False
-    connection = shared.connections.get(session.connection)
+    connection = table.connections.get(session.connection)
     return connection is not None and (connection.full_ms is not None or not queue.has_credit())
 
 
@@ -94,18 +94,18 @@ _AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
 }
 
 
-def _row(session: Session, shared: Shared, *, with_filters: bool) -> dict[str, Any]:
-    connection = None if session.connection is None else shared.connections.get(session.connection)
+def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool) -> dict[str, Any]:
+    connection = None if session.connection is None else table.connections.get(session.connection)
     publications_per_s, notifications_per_s = session.traffic.rates or (None, None)
     row = {
         "client_id": session.client_id,
         "client": session.key,
         "user": session.permission.user,
-        "connection_point": shared.slot,
+        "connection_point": slot,
         "address": None if connection is None else connection.address,
         "connected": connection is not None,
         "reads": connection is not None and connection.full_ms is None,
-        "behind": _is_behind(session, shared),
+        "behind": _is_behind(session, table),
         "durable": session.durable is not None,
         "holds_publishers": bool(session.holds),
         "subscriptions": len(session.subscriptions.held),

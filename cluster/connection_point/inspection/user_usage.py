@@ -9,24 +9,24 @@ import msgspec
 
 from cluster.connection_point.inspection.client_list import measure_rates
 from cluster.connection_point.records import Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import FilterWork
 from cluster.messages import Explained, ListUsage
 from cluster.users.usage import Usage
 
 
-def usage_listed(question: ListUsage, shared: Shared, filter_work: FilterWork) -> Explained:
+def usage_listed(question: ListUsage, table: ClientTable, filter_work: FilterWork, now_ms: int) -> Explained:
     """Return a Usage for each user that has a session here. Cost: linear in the sessions."""
     users: dict[str, Usage] = defaultdict(Usage)
-    for session in shared.sessions.values():
+    for session in table.sessions.values():
         if not session.permission.user or session.moved:
             continue
-        measure_rates(session, shared.now_ms)
+        measure_rates(session, now_ms)
         usage = users[session.permission.user]
         connections = int(session.connection is not None)
         usage.add(Usage(connections, len(session.subscriptions.held), *(session.traffic.rates or (0.0, 0.0))))
         usage.filter_bytes += session.subscriptions.held.size
-        usage.held_by.update(_limits_reached(session, usage.connections, filter_work, shared.now_ms))
+        usage.held_by.update(_limits_reached(session, usage.connections, filter_work, now_ms))
     return Explained(question.question, msgspec.json.encode(users))
 
 

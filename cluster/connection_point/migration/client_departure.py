@@ -18,7 +18,10 @@ from collections import deque
 
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.records import Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
@@ -43,8 +46,19 @@ class ClientDeparture:
     _flushed:  sessions that had moved before the present view change began.
     """
 
-    def __init__(self, shared: Shared, changes: Changes, validity: Validity) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        changes: Changes,
+        validity: Validity,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._changes = changes
         self._validity = validity
         self._session_sender: SessionSender | None = None
@@ -73,7 +87,7 @@ class ClientDeparture:
         if self.moving != addresses:
             self.moving = addresses
             # Durable sessions are handed over by us, and their clients sent after them.
-            ordinary = [number for number, session in self._shared.sessions.items() if session.durable is None]
+            ordinary = [number for number, session in self._table.sessions.items() if session.durable is None]
             self._to_ask = deque((number, place) for place, number in enumerate(ordinary))
             self._going = {}
         self.see_emptied()
@@ -85,7 +99,7 @@ class ClientDeparture:
 
     def _ask(self, addresses: list[str]) -> None:
         """Ask as many further clients as those before leave room for."""
-        sessions, now_ms = self._shared.sessions, self._shared.now_ms
+        sessions, now_ms = self._table.sessions, self._clock.now_ms
         for number, (until_ms, _) in list(self._going.items()):
             session = sessions.get(number)
             if session is None or session.moved or now_ms > until_ms:
@@ -101,7 +115,7 @@ class ClientDeparture:
                 room -= count
                 self._going[number] = (now_ms + PATIENCE_MS, count)
                 first = place % max(len(addresses), 1)
-                self._shared.write(session, frames.Move([*addresses[first:], *addresses[:first]]))
+                self._out.write(session, frames.Move([*addresses[first:], *addresses[:first]]))
             self._to_ask.popleft()
 
     @property
@@ -130,19 +144,19 @@ class ClientDeparture:
         if self._to_ask:
             self._ask(self.moving)
         self.session_sender.begin(self.moving)  # one may have come here in the meantime
-        if not self._shared.sessions and self._changes.settled:
+        if not self._table.sessions and self._changes.settled:
             if not self._validity.leave() or not self.session_sender.forgotten:
                 return  # what is valid here is on its way to another connection point, or the disk has not followed
-            self._shared.out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
+            self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
         elif self.session_sender.all_held or any(
-            session.moved and not session.arrived for session in self._shared.sessions.values()
+            session.moved and not session.arrived for session in self._table.sessions.values()
         ):
-            self._shared.out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
+            self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
 
     def view_change(self) -> None:
         """Take note that a view change begins. When it ends, all that was underway has come for clients that moved
         before it; for those that move later, something of the next epoch may still be on its way."""
-        self._flushed = {number for number, session in self._shared.sessions.items() if session.moved}
+        self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
 
     def void(self) -> None:
@@ -157,11 +171,11 @@ class ClientDeparture:
             self._ended_by = (epoch, set())
         ended = self._ended_by[1]
         ended.add(exit_point)
-        if self._shared.view is None or not ended.issuperset(self._shared.view.exit_points):
+        if self._membership.view is None or not ended.issuperset(self._membership.view.exit_points):
             return
         for number in self._flushed:
-            session = self._shared.sessions.get(number)
+            session = self._table.sessions.get(number)
             if session is not None:
                 session.arrived = True
-                self._shared.touched[number] = session
+                self._table.touched[number] = session
         self.session_sender.flushed()

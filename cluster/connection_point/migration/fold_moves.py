@@ -25,7 +25,10 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
 from cluster.connection_point.rules.session_rules import Sequences
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
@@ -65,8 +68,20 @@ class _StateUnderway:
 class FoldMoves:
     """Both ends of such moves. _underway: by the key of the session that leaves."""
 
-    def __init__(self, shared: Shared, resumption: FoldResumption, changes: Changes, validity: Validity) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        resumption: FoldResumption,
+        changes: Changes,
+        validity: Validity,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._resumption = resumption
         self._changes = changes
         self._validity = validity
@@ -92,18 +107,18 @@ class FoldMoves:
         return session.key not in self._underway
 
     def _send(self, underway: _StateUnderway) -> None:
-        shared, session, offset = self._shared, underway.session, underway.offset
-        if shared.recovering or shared.view is None:
+        session, offset = underway.session, underway.offset
+        if self._membership.recovering or self._membership.view is None:
             return
         slot = slot_of(underway.successor)
-        if underway.attempts == ATTEMPTS or slot not in shared.view.connection_points:
+        if underway.attempts == ATTEMPTS or slot not in self._membership.view.connection_points:
             self._finish(session)
             return
         underway.attempts += 1
-        underway.sent_ms = shared.now_ms
+        underway.sent_ms = self._clock.now_ms
         piece, size = underway.state[offset : offset + PIECE_BYTES], len(underway.state)
         message = HandFolds(session.key, underway.successor, session.client_id, session.instance, offset, size, piece)
-        shared.relay(Relay(shared.slot, [slot], message))
+        self._out.relay(Relay(self._membership.slot, [slot], message))
 
     def taken(self, answer: FoldsTaken) -> None:
         """Send the next piece, or let the client go."""
@@ -118,21 +133,20 @@ class FoldMoves:
 
     def _finish(self, session: Session) -> None:
         del self._underway[session.key]
-        if self._shared.sessions.get(session.key & SESSION_MASK) is session:
-            self._shared.touched[session.key & SESSION_MASK] = session
+        if self._table.sessions.get(session.key & SESSION_MASK) is session:
+            self._table.touched[session.key & SESSION_MASK] = session
 
     def tick(self) -> None:
         """Send again what is not answered."""
         for underway in list(self._underway.values()):
-            if self._shared.now_ms - underway.sent_ms >= ASK_AGAIN_MS:
+            if self._clock.now_ms - underway.sent_ms >= ASK_AGAIN_MS:
                 self._send(underway)
 
     # At the new connection point -------------------------------------------------------------------------------------
 
     def receive(self, sender: int, message: HandFolds) -> None:
         """Keep a piece for the client's new session, and say how much of the state is here."""
-        shared = self._shared
-        session = shared.by_client_id.get(message.client_id)
+        session = self._table.by_client_id.get(message.client_id)
         size = None
         if session is not None and (session.key, session.instance) == (message.successor, message.instance):
             coming = session.rules.coming
@@ -141,8 +155,8 @@ class FoldMoves:
                 if message.offset == len(coming.state):
                     coming.state += message.piece
                 size = len(coming.state)
-        if not shared.recovering and shared.view is not None:
-            shared.relay(Relay(shared.slot, [sender], FoldsTaken(message.former, size)))
+        if not self._membership.recovering and self._membership.view is not None:
+            self._out.relay(Relay(self._membership.slot, [sender], FoldsTaken(message.former, size)))
 
     def move_over(self, session: Session, *, is_whole: bool) -> None:
         """Let the rules of a client that has moved here go on. is_whole: it has got all that the former ones told."""
@@ -166,5 +180,5 @@ class FoldMoves:
         if wanted and held is not None and held.normal_form is not None:
             folded.awaits_valid = True
             initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
-            if not self._shared.recovering and held.change not in self._changes.underway:
+            if not self._membership.recovering and held.change not in self._changes.underway:
                 self._validity.ask(folded.session.key & SESSION_MASK, initial)

@@ -24,13 +24,17 @@ from functools import partial
 import msgspec
 
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.connection_point.valid.validity import Validity
@@ -91,7 +95,11 @@ class SessionReceiver:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        client_names: ClientNames,
         resident_sessions: ResidentSessions,
         sessions: Sessions,
         changes: Changes,
@@ -102,7 +110,11 @@ class SessionReceiver:
         fold_resumption: FoldResumption,
     ) -> None:
         self._fold_resumption = fold_resumption
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._client_names = client_names
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._sessions = sessions
@@ -120,7 +132,7 @@ class SessionReceiver:
         for durable in self._resident_sessions.arriving:
             assert durable.arriving is not None, "at home"
             arrival = self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, durable.after())
-            arrival.session = self._shared.sessions[durable.number]
+            arrival.session = self._table.sessions[durable.number]
 
     def received(self, sender: int, content: BringSession | HandSession | KeepSession) -> None:
         """Take a message of the former home."""
@@ -135,8 +147,8 @@ class SessionReceiver:
                     self._forget(client_id, arrival)
 
     def _answer(self, slot: int, handover: int, client_id: str, word: str, place: int = 0) -> None:
-        if not self._shared.recovering and self._shared.view is not None:
-            self._shared.relay(Relay(self._shared.slot, [slot], AboutHandover(handover, client_id, word, place)))
+        if not self._membership.recovering and self._membership.view is not None:
+            self._out.relay(Relay(self._membership.slot, [slot], AboutHandover(handover, client_id, word, place)))
 
     def _is_home(self, sender: int, handover: int, client_id: str) -> bool:
         """Tell whether this is the session's home already; if so, the sender hears it once the coordinator knows."""
@@ -188,13 +200,13 @@ class SessionReceiver:
         self._answer(sender, arrival.handover, client_id, "next", arrival.place)
 
     def _open(self, client_id: str, arrival: ArrivingSession, context: Context) -> None:
-        assert self._shared.view is not None, "a session before a view"
+        assert self._membership.view is not None, "a session before a view"
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(context)
         durable.arrive(arrival.after, arrival.source, arrival.handover, arrival.subscriptions)
-        key = client_key(self._shared.slot, number)
-        access_point = Peer(ACCESS_POINT, access_point_of(self._shared.view, key))
+        key = client_key(self._membership.slot, number)
+        access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
         session = arrival.session = self._durable_sessions.detached(durable, access_point)
         self._fold_resumption.open_held(session)
         arrival.portion = self._journal.present
@@ -205,7 +217,7 @@ class SessionReceiver:
             )
             changes.append(session.subscriptions.held[own])
         if changes:
-            self._shared.client_names.name(key, client_id)
+            self._client_names.name(key, client_id)
             self._changes.send(session.access_point, changes)
         self._receive_permissions.take_up(session)
 
@@ -252,8 +264,8 @@ class SessionReceiver:
         """Make this the session's home, now that everything of it is on disk."""
         del self._arrivals[client_id]
         self._resident_sessions.take_over(durable)
-        self._shared.touched[durable.number] = self._shared.sessions[durable.number]
-        if not self._shared.recovering:
+        self._table.touched[durable.number] = self._table.sessions[durable.number]
+        if not self._membership.recovering:
             for initial in durable.serving.values():
                 if not initial.asking:
                     self._validity.ask(durable.number, initial)  # the matchers have it here
@@ -262,13 +274,13 @@ class SessionReceiver:
         self._tell_coordinator()
 
     def _tell_coordinator(self) -> None:
-        self._told_ms = self._shared.now_ms
+        self._told_ms = self._clock.now_ms
         for client_id in self._taken:
-            self._shared.out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
+            self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
         """Let the former home forget a session, as the coordinator knows that it has moved here."""
-        if message.home == self._shared.slot and message.client_id in self._taken:
+        if message.home == self._membership.slot and message.client_id in self._taken:
             source, handover = self._taken.pop(message.client_id)
             durable = self._resident_sessions.find(message.client_id)
             if durable is not None:
@@ -281,22 +293,22 @@ class SessionReceiver:
         """Tell former homes of the sessions whose subscriptions are on disk here and held by the matchers."""
         for client_id, arrival in self._arrivals.items():
             session = arrival.session
-            if session is None or arrival.held or self._shared.recovering or not session.subscriptions.in_force:
+            if session is None or arrival.held or self._membership.recovering or not session.subscriptions.in_force:
                 continue
             if self._journal.has(arrival.portion) and not self._durable_sessions.awaits(session):
                 arrival.held = True
                 self._tell_held(client_id, arrival)
 
     def _tell_held(self, client_id: str, arrival: ArrivingSession) -> None:
-        arrival.told_ms = self._shared.now_ms
+        arrival.told_ms = self._clock.now_ms
         # A connection point that is to leave itself refuses, unless the former home can't take the move back any more.
         word = "refused" if self._client_departure.takes_none and not arrival.frozen else "held"
         self._answer(arrival.source, arrival.handover, client_id, word)
 
     def tick(self, now_ms: int) -> None:
         """Send again what may have been lost, and discard the sessions whose former home has left."""
-        view = self._shared.view
-        if self._shared.recovering or view is None:
+        view = self._membership.view
+        if self._membership.recovering or view is None:
             return
         for client_id, arrival in list(self._arrivals.items()):
             if arrival.source not in view.connection_points and not arrival.finishing:

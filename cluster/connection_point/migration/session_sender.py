@@ -33,7 +33,10 @@ from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import moved_folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession, Relay
 from cluster.messages.ids import first_number
 from cluster.wire.frames import Bye
@@ -73,13 +76,21 @@ class SessionSender:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        watermarks: Watermarks,
         incarnation: int,
         resident_sessions: ResidentSessions,
         connections: Connections,
         end: Callable[[Session], None],
     ) -> None:
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._watermarks = watermarks
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._connections = connections
@@ -122,8 +133,8 @@ class SessionSender:
             assert durable is not None, "just listed"
             if durable.frozen_to is not None:
                 self._freezes = self.frozen = True
-                self._add(self._shared.sessions[durable.number]).receiver = durable.frozen_to
-        self._marks = self._shared.watermarks.copy()
+                self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
+        self._marks = self._watermarks.copy()
 
     def begin(self, addresses: list[str]) -> None:
         """Send all sessions away. addresses: of connection points that tell clients where their session is."""
@@ -133,7 +144,7 @@ class SessionSender:
         for client_id in self._resident_sessions.client_ids:
             durable = self._resident_sessions.find(client_id)
             if client_id not in self._hands and durable is not None:
-                self._bring(self._add(self._shared.sessions[durable.number]))
+                self._bring(self._add(self._table.sessions[durable.number]))
 
     def stay(self) -> None:
         """Take the move back, as this connection point stays. Without effect from freezing on."""
@@ -169,12 +180,12 @@ class SessionSender:
         durable = hand.session.durable
         assert durable is not None, "not durable"
         if hand.receiver is None:
-            view = self._shared.view
-            others = [] if view is None else [slot for slot in view.connection_points if slot != self._shared.slot]
+            view = self._membership.view
+            others = [] if view is None else [slot for slot in view.connection_points if slot != self._membership.slot]
             able = [slot for slot in others if slot not in hand.refused]
             if not able:
                 hand.refused.clear()  # asked again in a while: others are to come, or some of these will stay after all
-                hand.asked_ms = self._shared.now_ms
+                hand.asked_ms = self._clock.now_ms
                 return
             hand.receiver = able[durable.number % len(able)]
         portions: list[list[tuple[int, str, str, bytes]]] = [[]]
@@ -233,7 +244,7 @@ class SessionSender:
 
     def _say(self, hand: DepartingSession, place: int) -> None:
         hand.place = place
-        hand.asked_ms = self._shared.now_ms
+        hand.asked_ms = self._clock.now_ms
         if hand.receiver is not None and place < len(hand.pieces):
             self._tell(hand.receiver, hand.pieces[place])
 
@@ -244,8 +255,8 @@ class SessionSender:
         hand.receiver = None
 
     def _tell(self, slot: int, content: BringSession | HandSession | KeepSession) -> None:
-        if not self._shared.recovering and self._shared.view is not None:
-            self._shared.relay(Relay(self._shared.slot, [slot], content))
+        if not self._membership.recovering and self._membership.view is not None:
+            self._out.relay(Relay(self._membership.slot, [slot], content))
 
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Take the new home's answer; one to a former attempt is told to forget the session."""
@@ -300,7 +311,7 @@ class SessionSender:
     def _freeze(self) -> None:
         """Send the clients away and hand the sessions over, now that freezing them is on disk."""
         self.frozen = bool(self._hands)
-        self._marks = self._shared.watermarks.copy()
+        self._marks = self._watermarks.copy()
         for hand in list(self._hands.values()):
             session = hand.session
             assert session.durable is not None, "not durable"
@@ -309,19 +320,19 @@ class SessionSender:
                 address = next((one for one in self._addresses if one), "")
                 code = "redirect" if address else "unavailable"
                 bye = Bye(code, "the durable session moves to another connection point", address)
-                self._connections.refuse(self._shared.connections[session.connection], bye)
+                self._connections.refuse(self._table.connections[session.connection], bye)
             self._hand(hand)
 
     # Time --------------------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
         """Send again what is not answered."""
-        if self._shared.recovering or self._shared.view is None:
+        if self._membership.recovering or self._membership.view is None:
             return
         for hand in list(self._hands.values()):
             if now_ms - hand.asked_ms < ASK_AGAIN_MS:
                 continue
-            if not self._freezes and hand.receiver not in (None, *self._shared.view.connection_points):
+            if not self._freezes and hand.receiver not in (None, *self._membership.view.connection_points):
                 self._give_up(hand)  # it was about to leave, has, and its refusal was lost
             if not hand.pieces or (self.frozen and not hand.held) or hand.receiver is None:
                 self._bring(hand)

@@ -12,7 +12,9 @@ from collections.abc import Callable
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.users.permission import Permission
 from cluster.view.routing import access_point_of
@@ -24,8 +26,12 @@ from cluster.wire.mqtt_state import DetachedPublication
 class DetachedPublishers:
     """The publications that wait for the end of a recovery, and those that wait for their acknowledgement."""
 
-    def __init__(self, shared: Shared, sessions: Sessions, intake: PublicationIntake) -> None:
-        self._shared = shared
+    def __init__(
+        self, clock: Clock, membership: Membership, table: ClientTable, sessions: Sessions, intake: PublicationIntake
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
         self._sessions = sessions
         self._intake = intake
         self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
@@ -39,22 +45,22 @@ class DetachedPublishers:
         done: Callable[[], None] | None = None,
     ) -> None:
         """Publish in the name of a session's client. done: called when the publication is acknowledged."""
-        assert self._shared.view is not None, "a publication before a view"
+        assert self._membership.view is not None, "a publication before a view"
         number = self._sessions.number()
-        key = client_key(self._shared.slot, number)
+        key = client_key(self._membership.slot, number)
         session = Session(
             None,
             client.client_id,
             key,
             publication.instance,
-            Peer(ACCESS_POINT, access_point_of(self._shared.view, client.key)),
+            Peer(ACCESS_POINT, access_point_of(self._membership.view, client.key)),
             self._sessions.outbox(1),
             permission=permission,
             publications=ClientPublications(key, is_mqtt=True, told_window=1),
         )
         self._intake.begin(number, session)
         self._waiting.append((session, publication, done))
-        if not self._shared.recovering:
+        if not self._membership.recovering:
             self._send_waiting()
 
     def check(self, client: Session, publication: DetachedPublication) -> None:
@@ -69,17 +75,17 @@ class DetachedPublishers:
                 self._intake.unpublish_key(session, NO_CONNECTION, 0, key)
             lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
             frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
-            self._intake.publish(session, frame, self._shared.time_us)
+            self._intake.publish(session, frame, self._clock.time_us)
             self.underway.append((session, done))
 
     def resume(self) -> None:
         """Send what is not acknowledged and what has waited, as a recovery has ended."""
-        view = self._shared.view
+        view = self._membership.view
         assert view is not None, "a recovery without a view"
         underway = [session for session, _ in self.underway]
         for session in (*underway, *(session for session, _, _ in self._waiting)):
             # By the same access point as the client's own publications, which must not overtake it.
-            client = self._shared.by_client_id.get(session.client_id, session)
+            client = self._table.by_client_id.get(session.client_id, session)
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
         self._intake.send_unacknowledged(underway)
         self._send_waiting()

@@ -10,17 +10,19 @@ from __future__ import annotations
 
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection, Refusal
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, ACKNOWLEDGE_NONE, Publish
 
 
 class DirectIntake:
     """The direct path of one connection."""
 
-    __slots__ = ("_connection", "_intake", "_shared")
+    __slots__ = ("_clock", "_connection", "_intake", "_membership")
 
-    def __init__(self, shared: Shared, intake: PublicationIntake, connection: Connection) -> None:
-        self._shared = shared
+    def __init__(self, clock: Clock, membership: Membership, intake: PublicationIntake, connection: Connection) -> None:
+        self._clock = clock
+        self._membership = membership
         self._intake = intake
         self._connection = connection
 
@@ -29,9 +31,9 @@ class DirectIntake:
     ) -> bool:
         """Take a publication, as `DirectPath` describes it; return False if it has to go the general path."""
         session = self._connection.session
-        if session is None or self._connection.paused or self._shared.recovering:
+        if session is None or self._connection.paused or self._membership.recovering:
             return False
-        self._shared.time_us = now_us
+        self._clock.time_us = now_us
         if validity is not None or not self._intake.take_reading(session, sequence, data, is_awaited, now_us):
             valid_ms, keys = (0, []) if validity is None else (validity[0], [validity[1]])
             level = ACKNOWLEDGE_MATCHED if is_awaited else ACKNOWLEDGE_NONE

@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cluster.connection_point.shared import Shared
+from cluster.config import Config
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
 from cluster.messages import (
     CONNECTION_POINT,
     AboutClient,
@@ -56,12 +59,18 @@ class ForwardedClients:
 
     def __init__(
         self,
-        shared: Shared,
+        config: Config,
+        clock: Clock,
+        membership: Membership,
+        out: Output,
         connect: Callable[[int, str, str], None],
         take: Callable[[ClientBytes], None],
         closed: Callable[[int], None],
     ) -> None:
-        self._shared = shared
+        self._timing = config.timing
+        self._clock = clock
+        self._membership = membership
+        self._out = out
         self._connect = connect
         self._take = take
         self._closed = closed
@@ -74,16 +83,16 @@ class ForwardedClients:
 
     def send(self) -> None:
         """Send what waits, unless there is a recovery."""
-        if self._waiting and not self._shared.recovering and self._shared.view is not None:
+        if self._waiting and not self._membership.recovering and self._membership.view is not None:
             waiting, self._waiting = self._waiting, []
             for slot, content in waiting:
-                self._shared.relay(Relay(self._shared.slot, [slot], content))
+                self._out.relay(Relay(self._membership.slot, [slot], content))
 
     # Where the client is connected --------------------------------------------------------------------------------
 
     def begin(self, event: ClientConnected, home: int, hello: bytes) -> None:
         """Open the way to a client's home."""
-        self._ways[event.connection] = Way(1, 0, self._shared.now_ms, self._incarnation(home))
+        self._ways[event.connection] = Way(1, 0, self._clock.now_ms, self._incarnation(home))
         self._readers[event.connection] = FrameReader(1 << 30)
         said = ClientSaid(event.connection, 0, hello, False, event.address, event.certificate_name)
         self._waiting.append((home, said))
@@ -101,7 +110,7 @@ class ForwardedClients:
         if way is None or content.place != way.heard:
             return None
         way.heard += 1
-        way.heard_ms = self._shared.now_ms
+        way.heard_ms = self._clock.now_ms
         return self._readers[content.client].feed(content.data)
 
     def is_lost(self, number: int, home: int, now_ms: int) -> bool:
@@ -110,12 +119,12 @@ class ForwardedClients:
         if way is None:
             return False
         way.heard_ms = way.heard_ms or now_ms  # there is no clock before the first Tick
-        silent_ms = SILENT_HEARTBEATS * self._shared.timing.client_heartbeat_ms
+        silent_ms = SILENT_HEARTBEATS * self._timing.client_heartbeat_ms
         return way.incarnation != self._incarnation(home) or now_ms - way.heard_ms > silent_ms
 
     def _incarnation(self, slot: int) -> int:
         """Return the incarnation of a connection point; 0 for one that is not in the view."""
-        member = None if self._shared.view is None else self._shared.view.member(Peer(CONNECTION_POINT, slot))
+        member = None if self._membership.view is None else self._membership.view.member(Peer(CONNECTION_POINT, slot))
         return 0 if member is None else member.incarnation
 
     def forget(self, number: int) -> None:
@@ -142,7 +151,7 @@ class ForwardedClients:
             return
         way.heard += 1
         if content.data:
-            self._take(ClientBytes(number, content.data, self._shared.time_us))
+            self._take(ClientBytes(number, content.data, self._clock.time_us))
         if content.ended:
             self._forget_guest(number)
             self._closed(number)

@@ -20,7 +20,10 @@ from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import (
     AboutClient,
     AboutFigures,
@@ -37,6 +40,7 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import Settings
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.reader import KnownTopics
+from cluster.users.gate import Gate
 from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.frames import Bye, ClientFrame
 
@@ -80,7 +84,11 @@ class MqttClients:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        gate: Gate,
         config: Config,
         connect: Callable[[int, str, str], None],
         take: Callable[[ClientBytes], None],
@@ -88,7 +96,10 @@ class MqttClients:
         turn: Callable[[], list[Instruction]],
         gauges: Callable[[], dict[str, int]],
     ) -> None:
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._gate = gate
         self._accept = connect
         self._take = take
         self._closed = closed
@@ -106,11 +117,11 @@ class MqttClients:
             kept_s=config.durable.expires_s_max,
             filters=config.filter_limits,
         )
-        self._system = SystemTopics(shared, gauges, config.mqtt.sys_interval_s)
+        self._system = SystemTopics(clock, membership, table, out, gauges, config.mqtt.sys_interval_s)
         self._topics = KnownTopics()
         self._payloads = payload_reader(config)
         self.clients: dict[int, MqttClient] = {}
-        self.forwarded = ForwardedClients(shared, self._connect, take, closed)
+        self.forwarded = ForwardedClients(config, clock, membership, out, self._connect, take, closed)
         self._touched: dict[int, MqttClient] = {}
         self._sweep = Sweep(self.clients)
         self._checked_ms = 0
@@ -118,22 +129,22 @@ class MqttClients:
 
     def _connect(self, number: int, address: str, certificate_name: str) -> None:
         self._accept(number, address, certificate_name)
-        if number in self._shared.connections:
-            self._shared.connections[number].is_mqtt = True
+        if number in self._table.connections:
+            self._table.connections[number].is_mqtt = True
 
     # What the shell tells -----------------------------------------------------------------------------------------
 
     def connected(self, event: ClientConnected, intake: PublicationIntake) -> None:
         """Accept a connection that speaks MQTT. intake: where its direct path leads."""
         number = event.connection
-        has_users = not self._shared.gate.is_open
+        has_users = not self._gate.is_open
         connection = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=has_users)
         self.clients[number] = MqttClient(event, connection)
         self._connect(number, event.address, event.certificate_name)
-        accepted = self.clients[number].accepted = self._shared.connections.get(number)
+        accepted = self.clients[number].accepted = self._table.connections.get(number)
         if accepted is not None:
             accepted.is_translated = True
-            connection.link.direct = DirectIntake(self._shared, intake, accepted)
+            connection.link.direct = DirectIntake(self._clock, self._membership, intake, accepted)
 
     def received(self, reads: list[ClientBytes]) -> None:
         """Take what came of clients; the frames of those that don't speak MQTT go to the machine as they are."""
@@ -182,9 +193,7 @@ class MqttClients:
 
     def _tell_figures(self, client: MqttClient) -> None:
         values, accepted = self._system.current(), client.accepted
-        permission = (
-            None if accepted is None else self._shared.gate.permission(accepted.permission.user, accepted.guest)
-        )
+        permission = None if accepted is None else self._gate.permission(accepted.permission.user, accepted.guest)
         if values is not None and permission is not None:
             client.connection.tell_figures(values, permission.admits)
             self._touched[client.event.connection] = client
@@ -213,7 +222,7 @@ class MqttClients:
         if client is None or client.home != sender:
             return
         self._touched[content.client] = client
-        client.connection.link.now_us = self._shared.time_us
+        client.connection.link.now_us = self._clock.time_us
         bodies = self.forwarded.told(content)
         for body in bodies or ():
             client.connection.told(decode_server_frame(body))
@@ -261,7 +270,7 @@ class MqttClients:
         self._touched[number] = client
         if isinstance(instruction, SendClient):
             if client.home is None:
-                client.connection.link.now_us = self._shared.time_us
+                client.connection.link.now_us = self._clock.time_us
                 client.connection.told(decode_server_frame(instruction.data[4:]))
         elif not isinstance(instruction, CloseClient):
             client.paused = isinstance(instruction, PauseClient)
@@ -305,12 +314,12 @@ class MqttClients:
                 return
         elif frames:
             if frames[0] is connection.hello:
-                self._shared.connections[number].begins_anew = connection.begins_anew
+                self._table.connections[number].begins_anew = connection.begins_anew
             self._take(ClientBytes(number, b"".join(map(encode_frame, frames)), connection.link.now_us))
             self._touched[number] = client
         elif ends:
             self._closed(number)
-            if number not in self._shared.connections:
+            if number not in self._table.connections:
                 self.clients.pop(number, None)
         is_read = not client.paused and not connection.is_behind
         if is_read != client.is_read and not client.has_left:

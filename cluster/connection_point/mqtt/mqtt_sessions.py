@@ -15,9 +15,11 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.records import Connection, Refusal, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
-from cluster.users.gate import owner_of
+from cluster.users.gate import Gate, owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
@@ -33,8 +35,19 @@ class MqttSessions:
     _early: wills of restored sessions that have ended before it was known who the users are; None once that is known.
     """
 
-    def __init__(self, shared: Shared, journal: Journal, publishers: DetachedPublishers) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        gate: Gate,
+        journal: Journal,
+        publishers: DetachedPublishers,
+    ) -> None:
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._gate = gate
         self._journal = journal
         self._publishers = publishers
         self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
@@ -48,13 +61,9 @@ class MqttSessions:
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Tell an MQTT client's new connection which packet identifiers are in use."""
         state = durable.mqtt
-        if (
-            state is not None
-            and session.connection is not None
-            and self._shared.connections[session.connection].is_mqtt
-        ):
+        if state is not None and session.connection is not None and self._table.connections[session.connection].is_mqtt:
             gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
-            self._shared.write(session, KeptIdentifiers(state.sent, state.received, gone))
+            self._out.write(session, KeptIdentifiers(state.sent, state.received, gone))
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Do what the client's MQTT connection asks for. Raises Refusal."""
@@ -88,23 +97,23 @@ class MqttSessions:
         try:
             self._publishers.check(session, frame.publication)
         except NotPermittedError as error:
-            self._shared.write(session, Refused(frame.request, error.code, str(error), None, None))
+            self._out.write(session, Refused(frame.request, error.code, str(error), None, None))
         else:
             done = partial(self._done, connection, frame.request)
             self._publishers.publish(session, session.permission, frame.publication, done)
 
     def _done(self, connection: Connection, request: int) -> None:
         if connection.session is not None:
-            self._shared.write(connection.session, Done(request))
+            self._out.write(connection.session, Done(request))
 
     def publish_will_if_due(self, durable: DurableSession) -> None:
         """Publish the will of a session whose client has been away for long enough."""
         state = durable.mqtt
         if state is None or state.will is None or durable.window or self._early is not None:
             return
-        away_ms = 0 if durable.detached_ms is None else self._shared.now_ms - durable.detached_ms
+        away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
         if not state.will_delay_s or away_ms > 1000 * state.will_delay_s + TICK_MS:
-            self.publish_will(self._shared.sessions[durable.number])
+            self.publish_will(self._table.sessions[durable.number])
 
     def publish_will(self, session: Session) -> None:
         """Publish a session's will, unless it has none, it has moved away, or its user may not be here any more."""
@@ -119,7 +128,7 @@ class MqttSessions:
             self._early.append((session, will, durable.mqtt.guest))
 
     def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
-        permission = self._shared.gate.permission(owner_of(session.client_id), guest)
+        permission = self._gate.permission(owner_of(session.client_id), guest)
         if permission is not None:
             self._publishers.publish(session, permission, will)
 

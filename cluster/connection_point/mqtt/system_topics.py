@@ -10,7 +10,10 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
 
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import AboutFigures, AskBrokerFigures, BrokerFigures, Relay
 from cluster.mqtt.topics import BROKER_TOPICS
 
@@ -25,8 +28,19 @@ class SystemTopics:
     _answers: by slot, to the question that was asked at `_asked_ms`, which is None while there is no question.
     """
 
-    def __init__(self, shared: Shared, gauges: Callable[[], dict[str, int]], interval_s: int) -> None:
-        self._shared = shared
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        gauges: Callable[[], dict[str, int]],
+        interval_s: int,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._gauges = gauges
         self._interval_ms = 1000 * interval_s
         self.bytes_received = self.bytes_sent = 0
@@ -38,33 +52,36 @@ class SystemTopics:
 
     def current(self) -> Mapping[str, int | str] | None:
         """Return the values by topic, the same object until there are newer ones; None while they are asked for."""
-        shared = self._shared
-        is_due = self._asked_ms is None or shared.now_ms - self._asked_ms >= ASK_AGAIN_MS
-        if shared.now_ms >= self._current_until_ms and is_due and shared.view is not None and not shared.recovering:
-            self._asked_ms, self._answers = shared.now_ms, {}
-            shared.relay(Relay(shared.slot, list(shared.view.connection_points), AskBrokerFigures()))
+        is_due = self._asked_ms is None or self._clock.now_ms - self._asked_ms >= ASK_AGAIN_MS
+        if (
+            self._clock.now_ms >= self._current_until_ms
+            and is_due
+            and self._membership.view is not None
+            and not self._membership.recovering
+        ):
+            self._asked_ms, self._answers = self._clock.now_ms, {}
+            self._out.relay(
+                Relay(self._membership.slot, list(self._membership.view.connection_points), AskBrokerFigures())
+            )
         # A little longer than until the next question, so that each client's turn comes while they are current.
-        return self._values if self._values and shared.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
+        return self._values if self._values and self._clock.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
 
     def received(self, sender: int, content: AboutFigures) -> None:
         """Answer a question, or take an answer."""
-        shared = self._shared
-        if shared.view is None or shared.recovering:
+        if self._membership.view is None or self._membership.recovering:
             return
         if isinstance(content, AskBrokerFigures):
-            shared.relay(Relay(shared.slot, [sender], BrokerFigures(self._own())))
+            self._out.relay(Relay(self._membership.slot, [sender], BrokerFigures(self._own())))
         elif self._asked_ms is not None:
             self._answers[sender] = content.figures
-            if self._answers.keys() >= set(shared.view.connection_points):
+            if self._answers.keys() >= set(self._membership.view.connection_points):
                 self._add_up()
 
     def _own(self) -> dict[str, int]:
         gauges = self._gauges()
-        away = (
-            sum(session.connection is None for session in self._shared.sessions.values()) - gauges["durable_arriving"]
-        )
+        away = sum(session.connection is None for session in self._table.sessions.values()) - gauges["durable_arriving"]
         return {
-            "uptime": (self._shared.now_ms - self.started_ms) // 1000,
+            "uptime": (self._clock.now_ms - self.started_ms) // 1000,
             "clients/connected": gauges["sessions"],
             "clients/disconnected": away,
             "clients/total": gauges["sessions"] + away,
@@ -88,4 +105,4 @@ class SystemTopics:
         named = self._values.get(BROKER_TOPICS + "version") or f"kittiwake version {version('kittiwake')}"
         values: dict[str, int | str] = {"version": named, **sums, "uptime": f"{uptime_s} seconds"}
         self._values = {BROKER_TOPICS + name: value for name, value in values.items()}
-        self._asked_ms, self._current_until_ms = None, self._shared.now_ms + self._interval_ms
+        self._asked_ms, self._current_until_ms = None, self._clock.now_ms + self._interval_ms

@@ -8,7 +8,7 @@ order.
 
 from __future__ import annotations
 
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.output import Output
 from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send, SubscriptionChange
 
 MESSAGE_CHANGES = 500
@@ -22,8 +22,8 @@ Taken = tuple[Run, bytes, bytes]
 class Forwarder:
     """Gathers messages. For each access point it holds publications or changes, never both."""
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, out: Output) -> None:
+        self._out = out
         self._publications: dict[Peer, list[Taken]] = {}
         self._changes: dict[Peer, list[SubscriptionChange]] = {}
 
@@ -71,7 +71,7 @@ class Forwarder:
         else:
             runs, all_lengths, payloads = zip(*gathered, strict=True)
             message = Publications(list(runs), b"".join(all_lengths), b"".join(payloads))
-        self._shared.out.append(Send(access_point, message))
+        self._out.append(Send(access_point, message))
 
     def _send_changes(self, access_point: Peer) -> None:
         changes = self._changes.pop(access_point, [])
@@ -79,5 +79,5 @@ class Forwarder:
         for end, change in enumerate(changes, start=1):
             size += change.size
             if end - first == MESSAGE_CHANGES or size >= MESSAGE_BYTES or end == len(changes):
-                self._shared.out.append(Send(access_point, ChangeSubscriptions(changes[first:end])))
+                self._out.append(Send(access_point, ChangeSubscriptions(changes[first:end])))
                 first, size = end, 0

@@ -18,13 +18,19 @@ from bisect import insort
 from collections.abc import Iterable, Iterator
 from functools import partial
 
+from cluster.config import Config
+from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.books import Books
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import ClientPublications, Refusal, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.messages import Acknowledge, Peer, Run
@@ -55,38 +61,56 @@ class PublicationIntake:
     """
 
     def __init__(
-        self, shared: Shared, journal: Journal, validity: Validity, forwarder: Forwarder, payloads: PayloadReader
+        self,
+        config: Config,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        recent: Recent,
+        journal: Journal,
+        validity: Validity,
+        forwarder: Forwarder,
+        payloads: PayloadReader,
     ) -> None:
         self._payloads = payloads
-        self._shared = shared
+        self._limits = config.client_limits
+        self._flow = config.flow
+        self._stores = config.output.path is not None
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._recent = recent
         self._forwarder = forwarder
         self._journal = journal
         # The last portion, and the last claim for a replacing key, for which an acknowledgement waits, or has waited.
         self._settled_in = self._claimed_in = 0
         self._validity = validity
-        self.credit = PublisherCredit(shared)
-        self.books = Books(shared.counters)
+        self.credit = PublisherCredit(config, clock, table, counters)
+        self.books = Books(self._counters)
         self._untold: dict[int, Session] = {}
         self._durable: dict[int, Session] = {}
 
     def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
         """Check publications and take them. Raises Refusal."""
-        shared = self._shared
         count = len(frame.lengths) // 4
         size = len(frame.payload)
         if len(frame.lengths) % 4 or count == 0:
             raise Refusal("malformed", "Publish.lengths is not a column of uint32, or empty")
-        if count > shared.limits.publications_per_frame:
+        if count > self._limits.publications_per_frame:
             raise Refusal(
                 "too_large",
-                f"{count} publications in a frame, the limit is {shared.limits.publications_per_frame}",
+                f"{count} publications in a frame, the limit is {self._limits.publications_per_frame}",
             )
         if sum(columns.unpack(columns.UINT32, frame.lengths)) != size:
             raise Refusal("malformed", "Publish.lengths and Publish.payload do not fit")
         stored = frame.acknowledge == frames.ACKNOWLEDGE_STORED
         if not stored and frame.acknowledge not in (frames.ACKNOWLEDGE_NONE, frames.ACKNOWLEDGE_MATCHED):
             raise Refusal("malformed", f"acknowledge level {frame.acknowledge}")
-        if stored and not shared.stores:
+        if stored and not self._stores:
             raise Refusal("malformed", "acknowledge level stored: this cluster has no matched output (output.path)")
         if not 0 <= frame.time_us < 1 << 62:
             raise Refusal("malformed", f"published at {frame.time_us} us")
@@ -103,7 +127,7 @@ class PublicationIntake:
 
     def take(self, session: Session, frame: frames.Publish, now_us: int) -> None:
         """Take the publications of a well-formed frame. Raises Refusal for a wrong sequence, or without credit."""
-        shared, publications = self._shared, session.publications
+        publications = session.publications
         count, size = len(frame.lengths) // 4, len(frame.payload)
         if publications.next_sequence is None:
             if not 1 <= frame.first_sequence < 1 << 62:
@@ -129,19 +153,19 @@ class PublicationIntake:
             now_us,
             frame.acknowledge == frames.ACKNOWLEDGE_STORED,
             frame.time_us,
-            max(publications.settled, last - shared.flow.publish_window),
+            max(publications.settled, last - self._flow.publish_window),
         )
         lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
         if not permission.unrestricted_publish:
             published = partial(self.published, session)
             lengths, payload, refused = publications.refused.judge(published, frame.first_sequence, lengths, payload)
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
-            shared.counters["refused_publish"] += refused
+            self._counters["refused_publish"] += refused
         taken = (run, lengths, payload)
         publications.unacknowledged.append(taken)
         publications.sizes.append(size)
-        shared.recent.taken(session.client_id, frame.first_sequence, last, now_us)
-        shared.counters["accepted"] += count
+        self._recent.taken(session.client_id, frame.first_sequence, last, now_us)
+        self._counters["accepted"] += count
         session.traffic.published += count
         if frame.valid_for_ms:
             publications.kept_any = True
@@ -158,7 +182,7 @@ class PublicationIntake:
                 permission.limits.valid_publications,
             )
             publications.not_kept += not_kept
-            shared.counters["refused_valid"] += len(not_kept) if permission.user else 0
+            self._counters["refused_valid"] += len(not_kept) if permission.user else 0
             if frame.keys:
                 publications.claimed_in = self._claimed_in = self._validity.replacing.last
         self._forwarder.publish(session.access_point, taken)
@@ -183,11 +207,10 @@ class PublicationIntake:
             return False
         if not session.permission.unrestricted_publish:
             return False
-        shared = self._shared
         own.flight_bytes = size = len(data)
         self.credit.pool_bytes += size
         if own.budget is not None:
-            own.budget.publish(1, size, shared.now_ms)
+            own.budget.publish(1, size, self._clock.now_ms)
         own.next_sequence = sequence + 1
         if is_awaited:
             own.awaited = sequence
@@ -196,8 +219,8 @@ class PublicationIntake:
         taken = run, _length(size), data
         own.unacknowledged.append(taken)
         own.sizes.append(size)
-        shared.recent.taken(session.client_id, sequence, sequence, now_us)
-        shared.counters["accepted"] += 1
+        self._recent.taken(session.client_id, sequence, sequence, now_us)
+        self._counters["accepted"] += 1
         session.traffic.published += 1
         self._forwarder.publish(session.access_point, taken)
         return True
@@ -231,7 +254,7 @@ class PublicationIntake:
 
         Yields each other acknowledgement with its outcome.
         """
-        sessions, best = self._shared.sessions, self.credit.best
+        sessions, best = self._table.sessions, self.credit.best
         count = matched = freed = 0
         for (client, upto, rejected), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
             session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
@@ -259,13 +282,13 @@ class PublicationIntake:
             if own.awaited > own.told or not (upto + client) % TOLD_EVERY:
                 self._tell(session, [], [])
         if count:
-            self._shared.counters["acknowledged"] += count
+            self._counters["acknowledged"] += count
             self.books.enter(count, (matched, 0, 0))
             self.credit.pool_bytes -= freed
 
     def _publisher(self, client: int) -> Session | None:
         number = client & SESSION_MASK
-        session = self._shared.sessions.get(number) or self._durable.get(number)
+        session = self._table.sessions.get(number) or self._durable.get(number)
         return session if session is not None and session.publications.key == client else None
 
     def _acknowledge_saved(
@@ -291,11 +314,11 @@ class PublicationIntake:
         if upto <= publications.acknowledged:
             return  # again, or late, after a recovery
         before = publications.acknowledged
-        self._shared.counters["acknowledged"] += upto - before
+        self._counters["acknowledged"] += upto - before
         self.books.enter(upto - before, outcome)
         if rejected:
-            self._shared.counters["rejected"] += len(rejected)
-            self._shared.recent.rejected(session.client_id, rejected)
+            self._counters["rejected"] += len(rejected)
+            self._recent.rejected(session.client_id, rejected)
         not_kept: list[tuple[int, str]] = []
         if publications.not_kept:
             not_kept = [one for one in publications.not_kept if one[0] <= upto]
@@ -333,7 +356,7 @@ class PublicationIntake:
         publications.told = publications.acknowledged
         publications.untold_bytes = 0
         window, window_bytes = self.credit.renew(session)
-        self._shared.write(session, frames.Acknowledged(publications.told, window, window_bytes, rejected, not_kept))
+        self._out.write(session, frames.Acknowledged(publications.told, window, window_bytes, rejected, not_kept))
 
     def tell(self, session: Session) -> None:
         """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
@@ -347,7 +370,7 @@ class PublicationIntake:
 
         former_ms: the time of the tick before.
         """
-        for session in [*self._untold.values(), *self.credit.due(self._shared.now_ms - former_ms if former_ms else 0)]:
+        for session in [*self._untold.values(), *self.credit.due(self._clock.now_ms - former_ms if former_ms else 0)]:
             self._tell(session, [], [])
 
     # Sessions -----------------------------------------------------------------------------------------------------
@@ -363,7 +386,7 @@ class PublicationIntake:
     def forget(self, session: Session) -> None:
         """Take note that a session's connection has ended; its acknowledgements are told to nobody any more."""
         self._untold.pop(session.key, None)
-        self.books.gone(session, recovering=self._shared.recovering)
+        self.books.gone(session, recovering=self._membership.recovering)
         self.credit.forget(session)
 
     def end(self, session: Session) -> None:
@@ -390,7 +413,7 @@ class PublicationIntake:
 
     def send_again(self) -> None:
         """Send all publications that are not acknowledged again, after a recovery."""
-        self.send_unacknowledged(self._shared.sessions.values())
+        self.send_unacknowledged(self._table.sessions.values())
 
     def send_unacknowledged(self, sessions: Iterable[Session]) -> None:
         """Send again what these sessions have published and is not acknowledged."""
@@ -400,8 +423,8 @@ class PublicationIntake:
             for taken in session.publications.unacknowledged:
                 self._forwarder.publish(access_point, taken)
                 counts[access_point] = counts.get(access_point, 0) + taken[0].count
-                self._shared.counters["sent_again"] += taken[0].count
-                if counts[access_point] >= self._shared.flow.batch_publications:
+                self._counters["sent_again"] += taken[0].count
+                if counts[access_point] >= self._flow.batch_publications:
                     counts[access_point] = 0
                     self._forwarder.send(access_point)
 

@@ -24,8 +24,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from cluster.config import Config
 from cluster.connection_point.records import Refusal, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
@@ -54,23 +57,27 @@ class PublisherCredit:
     _held:      by key, the sessions that were told that they may send nothing for now.
     """
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, config: Config, clock: Clock, table: ClientTable, counters: Counters) -> None:
+        self._limits = config.client_limits
+        self._flow = config.flow
+        self._clock = clock
+        self._table = table
+        self._counters = counters
         self.publishers = 0
         self.pool_bytes = 0
         self._budgets: dict[tuple[str, int | None, int | None], PublishingBudget] = {}
         self._held: dict[int, Session] = {}
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
-        self.best = STANDINGS * shared.flow.publish_window
+        self.best = STANDINGS * self._flow.publish_window
 
     # The window -----------------------------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> tuple[int, int]:
         """Return the window, in publications and bytes, that Welcome tells."""
-        flow, own = self._shared.flow, session.publications
+        flow, own = self._flow, session.publications
         own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
-        own.is_mqtt = session.connection is not None and self._shared.connections[session.connection].is_mqtt
+        own.is_mqtt = session.connection is not None and self._table.connections[session.connection].is_mqtt
         own.earned_window = flow.publish_window if own.is_mqtt or session.is_condition else flow.publish_first_window
         if not session.knows_folds:
             own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
@@ -92,7 +99,7 @@ class PublisherCredit:
         return window, window_bytes
 
     def _window(self, session: Session) -> tuple[int, int]:
-        flow, own = self._shared.flow, session.publications
+        flow, own = self._flow, session.publications
         share = flow.publish_pool_bytes // max(self.publishers, 1)
         window_bytes = min(flow.publish_window_bytes, max(share, flow.publish_floor_bytes))
         window = min(flow.publish_window, own.standing, own.earned_window)
@@ -103,7 +110,7 @@ class PublisherCredit:
             if session.permission.user and budget.rates != session.permission.limits.rates:
                 budget.clients -= 1  # the role has changed
                 budget = own.budget = self._join_budget(session)
-            publications, size = budget.room(self._shared.now_ms)
+            publications, size = budget.room(self._clock.now_ms)
             window = window if publications is None else min(window, publications)
             window_bytes = window_bytes if size is None else min(window_bytes, size)
         return window, window_bytes
@@ -111,7 +118,7 @@ class PublisherCredit:
     @property
     def _is_calm(self) -> bool:
         """Whether no more than REFUSED_PER_S are refused."""
-        return self._refused.refill(self._shared.now_ms) >= 0
+        return self._refused.refill(self._clock.now_ms) >= 0
 
     def lasts(self, session: Session) -> bool:
         """Tell whether the credit that the client knows of will last until the next tick."""
@@ -120,22 +127,18 @@ class PublisherCredit:
         window, window_bytes = self._window(session)
         left = own.credit_upto - own.next_sequence + 1
         left_bytes = window_bytes - own.flight_bytes - own.untold_bytes
-        return (
-            window_bytes == own.told_window_bytes
-            and 2 * left >= window
-            and left_bytes >= self._shared.limits.frame_bytes
-        )
+        return window_bytes == own.told_window_bytes and 2 * left >= window and left_bytes >= self._limits.frame_bytes
 
     def due(self, elapsed_ms: int) -> list[Session]:
         """Return the clients that may publish again. elapsed_ms: since the last call."""
-        self._shared.counters["throttled_publish_us"] += 1000 * elapsed_ms * len(self._held)
+        self._counters["throttled_publish_us"] += 1000 * elapsed_ms * len(self._held)
         return [session for session in self._held.values() if self._window(session)[0]]
 
     # What is published ----------------------------------------------------------------------------------------------
 
     def take(self, session: Session, last: int, count: int, size: int) -> None:
         """Count publications that a client has sent, up to the sequence `last`. Raises Refusal if it had no credit."""
-        flow, own = self._shared.flow, session.publications
+        flow, own = self._flow, session.publications
         if last > own.credit_upto:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
         # The byte window may have shrunk after the client used it; the configured one is the contract.
@@ -144,7 +147,7 @@ class PublisherCredit:
         own.flight_bytes += size
         self.pool_bytes += size
         if own.budget is not None:
-            own.budget.publish(count, size, self._shared.now_ms)
+            own.budget.publish(count, size, self._clock.now_ms)
 
     def first(self, session: Session, sequence: int) -> None:
         """Take note that a client begins to publish, with this sequence."""
@@ -161,7 +164,7 @@ class PublisherCredit:
         standing = own.standing + count - REFUSED_COSTS * refused
         own.standing = max(STANDING_LEAST, min(standing, self.best))
         if refused:
-            now_ms = self._shared.now_ms
+            now_ms = self._clock.now_ms
             self._refused.take(refused, now_ms)
             if own.budget is None:
                 own.budget = PublishingBudget(UNLIMITED, now_ms)
@@ -185,11 +188,11 @@ class PublisherCredit:
         key = session.permission.user, *limits.rates
         budget = self._budgets.get(key)
         if budget is None:
-            budget = self._budgets[key] = PublishingBudget(limits, self._shared.now_ms)
+            budget = self._budgets[key] = PublishingBudget(limits, self._clock.now_ms)
         budget.clients += 1
         return budget
 
     def tidy(self) -> None:
         """Forget the budgets of users of which nothing is used; called now and then."""
-        for key in [key for key, budget in self._budgets.items() if budget.is_unused(self._shared.now_ms)]:
+        for key in [key for key, budget in self._budgets.items() if budget.is_unused(self._clock.now_ms)]:
             del self._budgets[key]

@@ -17,7 +17,7 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.rules.session_rules import Sequences
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError
 from cluster.folding.subscription import read_subscription
 from cluster.language.limits import WIDEST_LIMITS
@@ -34,15 +34,15 @@ def moved_folds(session: Session) -> bytes:
 class FoldResumption:
     """Makes the folds of sessions that began in another process."""
 
-    def __init__(self, shared: Shared, folds: Folds) -> None:
-        self._shared = shared
+    def __init__(self, table: ClientTable, folds: Folds) -> None:
+        self._table = table
         self._folds = folds
 
     def restore(self, recovered: Recovered) -> None:
         """Make the folds of the durable sessions that an earlier incarnation has left on disk."""
         self._folds.away_since_us = recovered.listening_us
         for saved in recovered.sessions:
-            session = self._shared.sessions[saved.session]
+            session = self._table.sessions[saved.session]
             assert session.durable is not None, "not durable"
             # A release without durable rules leaves `receives` out, and has passed matches by the rows.
             are_current = session.durable.receives is not None

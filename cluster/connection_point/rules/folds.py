@@ -31,7 +31,11 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_store import FoldStore
 from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError, RefusedError
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
@@ -66,11 +70,24 @@ class Folds:
     _due:      (when, a number that rises, what), the earliest first.
     """
 
-    def __init__(self, shared: Shared, config: Config, journal: Journal) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        config: Config,
+        journal: Journal,
+    ) -> None:
         self._journal = journal
         self.store = FoldStore(journal)
         self.away_since_us = 0
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
         settings = config.folding
         self._grace_us = 1000 * (settings.grace_ms or max(2000, config.timing.role_lost_ms + 500))
         self._limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
@@ -122,7 +139,7 @@ class Folds:
         if session.connection is not None:
             if self.away_since_us:
                 self._end_pause()  # before the new fold exists, as the pause does not concern it
-            self.store.listens(self._shared.time_us)
+            self.store.listens(self._clock.time_us)
         if session.key not in self._budgets:
             self._budgets[session.key] = (
                 FoldBudget(self._client_keys, self._client_bytes, self._budget),
@@ -131,7 +148,7 @@ class Folds:
         if session.folded_under is None:
             self._fold_under(session)
         for_rows, for_backlog = self._budgets[session.key]
-        fold = None if query is None else Fold(query, self._shared.time_us, self._limits, for_rows, session.context)
+        fold = None if query is None else Fold(query, self._clock.time_us, self._limits, for_rows, session.context)
         folded = FoldedSubscription(session, number, filter, query, fold, Backlog(for_backlog), self._taken)
         session.folds[number] = folded
         self._count += 1
@@ -157,31 +174,31 @@ class Folds:
     def _tell_restarted(self, folded: FoldedSubscription) -> None:
         assert folded.fold is not None, "it has just begun"
         folded.fold.told = 1
-        self._shared.counters["fold_restarts"] += 1
-        self._push(folded.session, folded.number, [Told("restarted", self._shared.time_us, number=1)])
+        self._counters["fold_restarts"] += 1
+        self._push(folded.session, folded.number, [Told("restarted", self._clock.time_us, number=1)])
 
     def tell_failures(self, session: Session) -> None:
         """Tell a client that resumes a durable session which rules have ended; it may be another program."""
         for number, folded in session.folds.items():
             if folded.failure is not None:
-                self._push(session, number, [Told("ended", self._shared.time_us, values=folded.failure)])
+                self._push(session, number, [Told("ended", self._clock.time_us, values=folded.failure)])
 
     def tell_again(self, session: Session, frame: TellAgain) -> int:
         """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
         folded = session.folds.get(frame.number)
         if folded is None or folded.fold is None:
             reason = f"subscription {frame.number} has no rule of its own"
-            self._shared.write(session, Refused(frame.request, "no_rule", reason, None, None))
+            self._out.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
         if not session.has_room:
             reason = "the client's queue is full: read what was told before"
-            self._shared.write(session, Refused(frame.request, "too_many", reason, None, None))
+            self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
         self.store.changed(folded)
         told = folded.fold.current()
         if told:
             self._push(session, frame.number, told, initial=True)
-        self._shared.write(session, Done(frame.request))
+        self._out.write(session, Done(frame.request))
         return ROW_US * (1 + len(folded.fold.rows))
 
     def close(self, session: Session, number: int) -> None:
@@ -313,14 +330,14 @@ class Folds:
             return []
         if self.away_since_us:
             self._end_pause()
-        self._shared.counters["folded"] += 1
+        self._counters["folded"] += 1
         try:
-            found = fold.take(arrival, attributes, self._shared.time_us + CLOCKS_US)
+            found = fold.take(arrival, attributes, self._clock.time_us + CLOCKS_US)
         except RefusedError as error:
             folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(folded)
             self.store.changed(folded)
-            return [Told("ended", self._shared.time_us, number=fold.told + 1, values=folded.failure)]
+            return [Told("ended", self._clock.time_us, number=fold.told + 1, values=folded.failure)]
         folded.note(arrival, fold.last_key)
         self.schedule(folded)
         return found
@@ -329,16 +346,15 @@ class Folds:
 
     def tick(self) -> None:
         """Let the clock go on, and tell clients what has become due."""
-        shared = self._shared
-        if shared.recovering or shared.view is None:
-            self._stands_until_us = shared.time_us + self._grace_us
+        if self._membership.recovering or self._membership.view is None:
+            self._stands_until_us = self._clock.time_us + self._grace_us
         elif self.away_since_us:
             self._end_pause()
         if not self.away_since_us:
-            self.store.listens(shared.time_us)
-        if shared.time_us < self._stands_until_us:
+            self.store.listens(self._clock.time_us)
+        if self._clock.time_us < self._stands_until_us:
             return
-        self._clock_us = max(self._clock_us, shared.time_us - self._grace_us)
+        self._clock_us = max(self._clock_us, self._clock.time_us - self._grace_us)
         seen = []
         while self._due and self._due[0][0] <= self._clock_us:
             due_us, _, folded = heappop(self._due)
@@ -357,12 +373,12 @@ class Folds:
     def _end_pause(self) -> None:
         """Take note that readings can come again, for the first time since an earlier incarnation has died."""
         begin_us, self.away_since_us = self.away_since_us, 0
-        self.store.listens(self._shared.time_us)
-        self._stands_until_us = self._shared.time_us + self._grace_us
-        for session in self._shared.sessions.values():
+        self.store.listens(self._clock.time_us)
+        self._stands_until_us = self._clock.time_us + self._grace_us
+        for session in self._table.sessions.values():
             for folded in session.folds.values():
                 if folded.fold is not None and folded.recorder is not None:
-                    folded.fold.pause(begin_us, self._shared.time_us)
+                    folded.fold.pause(begin_us, self._clock.time_us)
                     folded.recorder.drop_steps()
                     self.store.changed(folded)
 
@@ -384,16 +400,16 @@ class Folds:
 
     def _push(self, session: Session, number: int, told: list[Told], *, initial: bool = False) -> None:
         (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
-        self._shared.touched[session.key & SESSION_MASK] = session
+        self._table.touched[session.key & SESSION_MASK] = session
 
     def _chunk(self, number: int, told: list[Told], *, initial: bool = False) -> Chunk:
         """Return what a fold tells as notifications."""
-        self._shared.counters["told"] += len(told)
+        self._counters["told"] += len(told)
         runs: dict[tuple[str, int, int], int] = {}
         run, sequences, payloads, facts = [], [], [], []
         for one in told:
             arrival = one.arrival
-            self._shared.counters["told_late"] += one.late
+            self._counters["told_late"] += one.late
             if arrival is None:
                 name = "", 0, one.at_us
                 sequences.append(0)
@@ -418,7 +434,7 @@ class Folds:
 
     def gauges(self) -> dict[str, int]:
         """Return how many folds there are, their rows, about how many bytes they take, and their clock's lag."""
-        behind_us = max(self._shared.time_us - self._clock_us, 0) if self._count and self._clock_us else 0
+        behind_us = max(self._clock.time_us - self._clock_us, 0) if self._count and self._clock_us else 0
         return {
             "folds": self._count,
             "fold_rows": self._budget.keys,

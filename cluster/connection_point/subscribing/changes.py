@@ -15,7 +15,9 @@ from collections.abc import Iterator
 from cluster.connection_point.delivery.shared_groups import group_member
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.records import PendingChange, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -106,8 +108,12 @@ class Changes:
     _unsent:    changes made during a recovery, which are sent after it.
     """
 
-    def __init__(self, shared: Shared, incarnation: int, forwarder: Forwarder) -> None:
-        self._shared = shared
+    def __init__(
+        self, membership: Membership, table: ClientTable, out: Output, incarnation: int, forwarder: Forwarder
+    ) -> None:
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._forwarder = forwarder
         self._next = first_number(incarnation)
         self.underway: dict[int, PendingChange] = {}
@@ -138,7 +144,7 @@ class Changes:
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
         """Return a change under a new number, which is underway from here. closed: the subscription's, if it ends."""
-        owner = self._shared.sessions.get(session)
+        owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
         former = None if owner is None else owner.subscriptions.held.get(subscription & SUBSCRIPTION_MASK)
@@ -201,10 +207,9 @@ class Changes:
 
     def remove_left(self) -> None:
         """Remove some more subscriptions of sessions that have ended, as far as earlier removals are confirmed."""
-        shared = self._shared
-        if shared.recovering or not self._left:
+        if self._membership.recovering or not self._left:
             return
-        assert shared.view is not None, "a session before a view"
+        assert self._membership.view is not None, "a session before a view"
         size = sum(self._removals.values())
         while self._left and len(self._removals) < REMOVALS_UNDERWAY and size < REMOVAL_BYTES_UNDERWAY:
             key, subscriptions = self._left[0]
@@ -214,11 +219,11 @@ class Changes:
             change = self.note(key & SESSION_MASK, None, None, held.subscription, None)
             self._removals[change.change] = held.size
             size += held.size
-            self.send(Peer(ACCESS_POINT, access_point_of(shared.view, key)), [change])
+            self.send(Peer(ACCESS_POINT, access_point_of(self._membership.view, key)), [change])
 
     def send(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
         """Send changes to the matchers, behind what was published before; during a recovery, after it."""
-        if self._shared.recovering:
+        if self._membership.recovering:
             self._unsent.append((access_point, changes))
             return
         self._forwarder.change(access_point, changes)
@@ -232,7 +237,7 @@ class Changes:
     def rebuild(self, view: View, matchers: set[int], *, everything: bool) -> None:
         """Send the subscriptions again that these new matchers lack, or all, and the changes that are not answered."""
         for slot in view.access_points:
-            self._shared.out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))
+            self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))
         self._unsent = []
         self.replay = ChangeReplay(self._to_rebuild(view, matchers, everything, list(self.underway.values())))
         self.send_again()
@@ -244,18 +249,18 @@ class Changes:
         for change in changes:
             number = change.message.change
             if number in self.underway and number not in self._early and not self._superseded(change):
-                key = client_key(self._shared.slot, change.session)
+                key = client_key(self._membership.slot, change.session)
                 yield Peer(ACCESS_POINT, access_point_of(view, key)), change.message
         if not matchers and not everything:
             return
-        for session in list(self._shared.sessions.values()):
+        for session in list(self._table.sessions.values()):
             for held in list(session.subscriptions.held.values()):
                 if everything or not matchers.isdisjoint(view.holders(held.subscription)):
                     yield session.access_point, held
 
     def _superseded(self, change: PendingChange) -> bool:
         """Tell whether there is a newer change of the same subscription: nobody may apply this one any more."""
-        session = self._shared.sessions.get(change.session)
+        session = self._table.sessions.get(change.session)
         number = change.message.subscription & SUBSCRIPTION_MASK
         held = None if session is None else session.subscriptions.held.get(number)
         if change.message.normal_form is None:
@@ -267,17 +272,17 @@ class Changes:
         if self.replay is None:
             return
         for access_point, changes in self.replay.step().items():
-            self._shared.out.append(Send(access_point, ChangeSubscriptions(changes)))
+            self._out.append(Send(access_point, ChangeSubscriptions(changes)))
         if self.replay.more:
-            self._shared.out.append(Again())
+            self._out.append(Again())
         self.see_rebuilt()
 
     def see_rebuilt(self) -> None:
         """Tell the coordinator if everything was sent again and is confirmed."""
         if self.replay is not None and self.replay.done:
-            assert self._shared.view is not None, "rebuilt without a view"
+            assert self._membership.view is not None, "rebuilt without a view"
             self.replay = None
-            self._shared.out.append(Send(COORDINATOR_PEER, Rebuilt(self._shared.view.epoch)))
+            self._out.append(Send(COORDINATOR_PEER, Rebuilt(self._membership.view.epoch)))
 
     def outdated(self) -> list[int]:
         """Return the changes that nobody may apply any more."""

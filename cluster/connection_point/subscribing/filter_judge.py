@@ -11,7 +11,9 @@ import msgspec
 
 from cluster.conditions.definition import shared_name
 from cluster.connection_point.records import Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
@@ -35,8 +37,10 @@ class FilterJudge:
     _asked_ms: since when the cluster is being asked for them; None if it is not.
     """
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, clock: Clock, table: ClientTable, out: Output) -> None:
+        self._clock = clock
+        self._table = table
+        self._out = out
         self._waiting: list[tuple[Session, int | None, int, bytes]] = []
         self._seen = Seen()
         self._seen_ms: int | None = None
@@ -46,51 +50,51 @@ class FilterJudge:
         """Answer the client, at once or when the cluster has; return what it costs, in microseconds."""
         if not session.permission.unrestricted_receive:
             reason = "what is published is told to those alone who may receive everything"
-            self._shared.write(session, frames.Refused(frame.request, "permission", reason, None, None))
+            self._out.write(session, frames.Refused(frame.request, "permission", reason, None, None))
             return JUDGE_US
         held = session.subscriptions.held.get(frame.number)
         form = None if held is None else held.normal_form
         if form is None or len(self._waiting) >= WAITING_MAX:
             reason = f"subscription {frame.number} is not open" if form is None else "too many questions are open"
             code = "closed" if form is None else "too_many"
-            self._shared.write(session, frames.Refused(frame.request, code, reason, None, None))
+            self._out.write(session, frames.Refused(frame.request, code, reason, None, None))
             return JUDGE_US
         if form == encode_normal(NOTHING):
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
-            self._shared.write(session, frames.Refused(frame.request, "context", reason, None, None))
+            self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return JUDGE_US
         if shared_name(form):
             reason = f"subscription {frame.number} gets the results of a shared rule, and no readings"
-            self._shared.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
+            self._out.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
             return JUDGE_US
         self._waiting.append((session, session.connection, frame.request, form))
-        if self._seen_ms is not None and self._shared.now_ms - self._seen_ms <= FRESH_MS:
+        if self._seen_ms is not None and self._clock.now_ms - self._seen_ms <= FRESH_MS:
             self._answer()
         elif self._asked_ms is None:
             self._ask()
         return JUDGE_US + len(form) // 100
 
     def _ask(self) -> None:
-        self._asked_ms = self._shared.now_ms
-        self._shared.out.append(Send(COORDINATOR_PEER, AskSeen()))
+        self._asked_ms = self._clock.now_ms
+        self._out.append(Send(COORDINATOR_PEER, AskSeen()))
 
     def tick(self) -> None:
         """Ask the cluster again if its answer was lost; answer some of the clients that wait."""
         if self._asked_ms is None:
             self._answer()
-        elif self._shared.now_ms - self._asked_ms > FRESH_MS:
+        elif self._clock.now_ms - self._asked_ms > FRESH_MS:
             self._ask()
 
     def told(self, message: SeenLately) -> None:
         """Take the cluster's answer."""
         self._seen = _decode(message.seen)
-        self._seen_ms, self._asked_ms = self._shared.now_ms, None
+        self._seen_ms, self._asked_ms = self._clock.now_ms, None
         self._answer()
 
     def _answer(self) -> None:
         waiting, self._waiting = self._waiting[:ANSWERED_AT_ONCE], self._waiting[ANSWERED_AT_ONCE:]
         for session, connection, request, form in waiting:
-            open_now = None if connection is None else self._shared.connections.get(connection)
+            open_now = None if connection is None else self._table.connections.get(connection)
             if open_now is None or open_now.session is not session:
                 continue
             fit = fit_of(decode_normal(form), self._seen)
@@ -98,4 +102,4 @@ class FilterJudge:
                 (one.attribute, one.readings, one.having, list(one.found), list(one.wanted), one.alike)
                 for one in fit.misfits
             ]
-            self._shared.write(session, frames.Judged(request, fit.possible, self._seen.readings, misfits))
+            self._out.write(session, frames.Judged(request, fit.possible, self._seen.readings, misfits))

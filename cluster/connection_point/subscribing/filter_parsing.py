@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from cluster.connection_point.records import TURN_US, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.output import Output
 from cluster.connection_point.subscribing.filter_task import (
     DefinitionTask,
     FilterJob,
@@ -42,8 +42,8 @@ class FilterParsing:
     _underway:  by user, the job that the worker has.
     """
 
-    def __init__(self, shared: Shared, limits: FilterLimits) -> None:
-        self._shared = shared
+    def __init__(self, out: Output, limits: FilterLimits) -> None:
+        self._out = out
         self._limits = limits
         self._low_limits = msgspec.structs.replace(limits, conjunctions=min(CHEAP_CONJUNCTIONS, limits.conjunctions))
         self.has_worker = False
@@ -86,7 +86,7 @@ class FilterParsing:
         user = job.task.permission.user
         if user not in self._underway:
             self._underway[user] = job
-            self._shared.out.append(ParseFilter(user, job.task))
+            self._out.append(ParseFilter(user, job.task))
         return False
 
     def allowance_cost(self, cost_us: int) -> int:

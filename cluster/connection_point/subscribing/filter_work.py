@@ -16,7 +16,9 @@ from __future__ import annotations
 from typing import Final
 
 from cluster.connection_point.records import Connection
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket
 
 MERGE_US: Final = 6
@@ -39,8 +41,10 @@ class FilterWork:
     _waiting: the connections whose next frame has to wait for a budget.
     """
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, clock: Clock, table: ClientTable, counters: Counters) -> None:
+        self._clock = clock
+        self._table = table
+        self._counters = counters
         self._users: dict[tuple[str, int], Bucket] = {}
         self._others = Bucket(COSTLY_US_MOST, 1000 * COSTLY_US_MOST / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()
@@ -54,7 +58,7 @@ class FilterWork:
             return None
         bucket = self._users.get((user, limit))
         if bucket is None:
-            bucket = self._users[user, limit] = Bucket(1000 * BURST_S * limit, 1000 * BURST_S, self._shared.now_ms)
+            bucket = self._users[user, limit] = Bucket(1000 * BURST_S * limit, 1000 * BURST_S, self._clock.now_ms)
         return bucket
 
     def must_wait(self, connection: Connection, filter: str | None) -> bool:
@@ -65,7 +69,7 @@ class FilterWork:
         bucket = self._bucket(connection)
         waits = (
             bucket is not None
-            and bucket.refill(self._shared.now_ms) < 0
+            and bucket.refill(self._clock.now_ms) < 0
             and (bucket is not self._others or filter is None or len(filter) > LONG)
         )
         if waits:
@@ -84,12 +88,12 @@ class FilterWork:
         if bucket is self._others:
             cost_us -= COSTLY_US
         if bucket is not None and cost_us > 0:
-            bucket.take(cost_us, self._shared.now_ms)
+            bucket.take(cost_us, self._clock.now_ms)
 
     def tick(self, elapsed_ms: int) -> None:
         """Count the time that clients wait. elapsed_ms: since the last call."""
-        self._waiting &= self._shared.connections.keys()
-        self._shared.counters["throttled_filters_us"] += 1000 * elapsed_ms * len(self._waiting)
+        self._waiting &= self._table.connections.keys()
+        self._counters["throttled_filters_us"] += 1000 * elapsed_ms * len(self._waiting)
 
     def tidy(self) -> None:
         """Forget the budgets of which nothing is used; called now and then."""
@@ -97,5 +101,5 @@ class FilterWork:
             del self._users[key]
 
     def _is_full(self, bucket: Bucket) -> bool:
-        bucket.refill(self._shared.now_ms)
+        bucket.refill(self._clock.now_ms)
         return bucket.is_full

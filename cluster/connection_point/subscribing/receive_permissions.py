@@ -27,9 +27,13 @@ from cluster.connection_point.delivery.shared_groups import follow_role, group_m
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import Filing
+from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_task import permitted_form
 from cluster.errors import FilterError
 from cluster.folding.subscription import is_shared, read_subscription
@@ -38,7 +42,7 @@ from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
-from cluster.users.gate import owner_of
+from cluster.users.gate import Gate, owner_of
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
@@ -60,10 +64,25 @@ class ReceivePermissions:
     """
 
     def __init__(
-        self, shared: Shared, config: Config, changes: Changes, durable_sessions: DurableSessions, folds: Folds
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        gate: Gate,
+        filter_quotas: FilterQuotas,
+        config: Config,
+        changes: Changes,
+        durable_sessions: DurableSessions,
+        folds: Folds,
     ) -> None:
         self._folds = folds
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._gate = gate
+        self._filter_quotas = filter_quotas
         self._changes = changes
         self._durable_sessions = durable_sessions
         self.limits = config.filter_limits
@@ -115,14 +134,14 @@ class ReceivePermissions:
         self._waiting.append(session)
 
     def _charge(self, session: Session, user: str) -> None:
-        session.subscriptions.held.charge_to(self._shared.filter_quotas.account(user) if user else None)
+        session.subscriptions.held.charge_to(self._filter_quotas.account(user) if user else None)
 
     def install(self, changed: set[str]) -> None:
         """Take note that the users have changed; changed: as `Authentication.install` returns it."""
         self._is_told = False
-        for session in list(self._shared.sessions.values()) if changed else ():
+        for session in list(self._table.sessions.values()) if changed else ():
             if session.connection is not None:
-                self.hold(session, self._shared.connections[session.connection].permission)
+                self.hold(session, self._table.connections[session.connection].permission)
             elif owner_of(session.client_id) in changed:
                 self.take_up(session)
         self._see_in_force()
@@ -133,7 +152,7 @@ class ReceivePermissions:
         Where its user has none, it waits: the user may be disabled, be somebody who is not in the file and has to log
         in first, or be added later, if the session is older than the users.
         """
-        permission = self._shared.gate.permission(owner_of(session.client_id), session.guest)
+        permission = self._gate.permission(owner_of(session.client_id), session.guest)
         if permission is None:
             self._charge(session, owner_of(session.client_id))
             return
@@ -143,7 +162,7 @@ class ReceivePermissions:
 
     def take_up_restored(self) -> None:
         """Do that for all sessions from disk, now that it is known who the users are."""
-        for session in self._shared.sessions.values():
+        for session in self._table.sessions.values():
             if session.subscriptions.permission is None:
                 self.take_up(session)
 
@@ -151,16 +170,15 @@ class ReceivePermissions:
 
     def step(self) -> None:
         """Give some more subscriptions their new normal forms, as far as earlier ones are confirmed."""
-        shared = self._shared
-        if not self._waiting or shared.recovering:
+        if not self._waiting or self._membership.recovering:
             return
         count = size = 0
         while self._waiting and len(self._underway) < RENEWALS_UNDERWAY and not self._changes.full:
             if count >= RENEWED_AT_ONCE or size >= RENEWED_BYTES:
-                shared.out.append(Again())
+                self._out.append(Again())
                 break
             session = self._waiting[0]
-            if shared.sessions.get(session.key & SESSION_MASK) is session and session.subscriptions.outdated:
+            if self._table.sessions.get(session.key & SESSION_MASK) is session and session.subscriptions.outdated:
                 size += self._renew(session, session.subscriptions.outdated.pop())
                 count += 1
                 continue
@@ -245,7 +263,7 @@ class ReceivePermissions:
         if session.subscriptions.outdated:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:
-            guard.until_us = min(guard.until_us, self._shared.time_us + CLOCKS_US)
+            guard.until_us = min(guard.until_us, self._clock.time_us + CLOCKS_US)
         if session.durable is not None:
             self._durable_sessions.greet(session)
 
@@ -253,4 +271,4 @@ class ReceivePermissions:
         """Tell the coordinator, once, when the present users are in force for everything that is here."""
         if not self._is_told and not self._waiting and not self._underway:
             self._is_told = True
-            self._shared.out.append(Send(COORDINATOR_PEER, UsersInForce(self._shared.gate.version)))
+            self._out.append(Send(COORDINATOR_PEER, UsersInForce(self._gate.version)))

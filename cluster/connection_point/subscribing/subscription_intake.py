@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
+from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
+from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.shared_groups import split_policy
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
@@ -13,7 +18,10 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import ContextFilter
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
@@ -28,7 +36,7 @@ from cluster.folding.query import Query
 from cluster.language import decode_normal
 from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
-from cluster.messages import subscription_id
+from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire import columns, frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
@@ -59,7 +67,15 @@ class SubscriptionIntake:
 
     def __init__(
         self,
-        shared: Shared,
+        config: Config,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        client_names: ClientNames,
+        drop_reports: DropReports,
+        public_conditions: Mapping[str, Definition],
+        answered: deque[int],
         changes: Changes,
         journal: Journal,
         durable_sessions: DurableSessions,
@@ -70,9 +86,16 @@ class SubscriptionIntake:
         contexts: ContextSwitching,
         filter_parsing: FilterParsing,
     ) -> None:
-        self._shared = shared
+        self._limits = config.client_limits
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._client_names = client_names
+        self._drop_reports = drop_reports
+        self._public_conditions = public_conditions
+        self._answered = answered
         self._filter_parsing = filter_parsing
-        self._log = RefusalLog(shared)
+        self._log = RefusalLog(clock, out)
         self._folds = folds
         self._contexts = contexts
         self._changes = changes
@@ -112,7 +135,7 @@ class SubscriptionIntake:
             return cost + MERGE_US * (Work.merges - merges)
         except FilterError as error:
             self._refuse(session, frame.request, error)
-            self._shared.counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
+            self._counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
         self._open(session, frame, accepted)
         if NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
@@ -124,7 +147,7 @@ class SubscriptionIntake:
 
         That is no refusal: the role or the condition may change, and readings may have an attribute `condition`.
         """
-        conditions = self._shared.conditions
+        conditions = self._public_conditions
         warning = session.permission.results.warning(decode_normal(normal_form), conditions)
         if warning:
             self._changes.underway[session.subscriptions.held[number].change].warning = warning
@@ -133,11 +156,11 @@ class SubscriptionIntake:
 
     def _refuse(self, session: Session, request: int, error: RefusedError | FilterError) -> None:
         position = error.position if isinstance(error, PolicyError | FilterError) else None
-        self._shared.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
+        self._out.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
 
     def _limit(self, session: Session) -> int:
         """Return how many subscriptions the session may have."""
-        limit, of_role = self._shared.limits.subscriptions, session.permission.limits.subscriptions
+        limit, of_role = self._limits.subscriptions, session.permission.limits.subscriptions
         return limit if of_role is None else min(limit, of_role)
 
     def _counts_by_parity(self, session: Session, number: int) -> bool:
@@ -153,14 +176,14 @@ class SubscriptionIntake:
         held, limit = session.subscriptions.held, self._limit(session)
         count = sum(one % 2 == number % 2 for one in held) if self._counts_by_parity(session, number) else len(held)
         if number not in held and count >= limit:
-            self._shared.counters["refused_subscriptions"] += limit < self._shared.limits.subscriptions
+            self._counters["refused_subscriptions"] += limit < self._limits.subscriptions
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
 
     def _check_quota(self, session: Session, number: int, size: int) -> None:
         """Raise RefusedError if the user's filters have no space for a normal form of this size."""
         held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
         if reason := held.refusal({number: size}, limit):
-            self._shared.counters["refused_subscriptions"] += 1
+            self._counters["refused_subscriptions"] += 1
             raise RefusedError(reason, code="too_many", limit=limit)
 
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
@@ -194,7 +217,7 @@ class SubscriptionIntake:
             if rule is not None and session.folds[frame.number].awaits_state:
                 valid = False  # it is in the state that is about to come
         assert session.connection is not None, "nobody asks"
-        now_us = self._shared.connections[session.connection].now_us
+        now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
         subscriptions.live = columns.mask_with(subscriptions.live, frame.number)
         subscriptions.live[frame.number] = True
@@ -210,19 +233,19 @@ class SubscriptionIntake:
             self._contexts.open(session, frame.number, with_names, valid=asks_for_valid, again=frame.again)
 
     def _is_mqtt(self, session: Session) -> bool:
-        return session.connection is not None and self._shared.connections[session.connection].is_mqtt
+        return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
         """Close a subscription, and have the matchers remove it; if it is not open, answer at once."""
         subscriptions = session.subscriptions
         if frame.number not in subscriptions.held:
-            self._shared.write(session, frames.Done(frame.request))
+            self._out.write(session, frames.Done(frame.request))
             return
         subscriptions.asked.pop(frame.number, None)
         initial = subscriptions.serving.get(frame.number)
         if initial is not None:
             self._validity.forget(session.key & SESSION_MASK, initial)
-            self._shared.touched[session.key & SESSION_MASK] = session
+            self._table.touched[session.key & SESSION_MASK] = session
         if session.durable is not None:
             session.durable.close(frame.number)
         elif initial is not None:
@@ -235,13 +258,13 @@ class SubscriptionIntake:
         subscription = subscription_id(session.key, number)
         change = self._changes.note(session.key & SESSION_MASK, request, closed, subscription, normal_form)
         if normal_form is not None:
-            self._shared.client_names.name(session.key, session.client_id)
+            self._client_names.name(session.key, session.client_id)
             session.subscriptions.held[number] = change
         else:
             session.subscriptions.closing[number] = change.change
         asked = self._changes.underway[change.change]
         assert session.connection is not None, "nobody asks"
-        asked.asked_us = self._shared.connections[session.connection].now_us
+        asked.asked_us = self._table.connections[session.connection].now_us
         if session.durable is not None:
             asked.connection, asked.portion = session.connection, self._journal.present
         self._changes.send(session.access_point, [change])
@@ -250,13 +273,13 @@ class SubscriptionIntake:
         """Tell the clients of changes that the matchers have confirmed."""
         for change in self._changes.answered(numbers):
             self._receive_permissions.answered(change.message.change)
-            session = self._shared.sessions.get(change.session)
+            session = self._table.sessions.get(change.session)
             if session is not None and session.durable is not None:
                 session.subscriptions.unanswered -= 1
                 self._durable_sessions.greet(session)
             if session is None or change.request is None:
                 continue
-            self._shared.answered.append(change.asked_us)
+            self._answered.append(change.asked_us)
             closed = change.closed
             subscriptions = session.subscriptions
             if closed is not None and subscriptions.closing.get(closed) == change.message.change:
@@ -267,11 +290,11 @@ class SubscriptionIntake:
                 self._contexts.close(session, closed)
                 subscriptions.initials.pop(closed, None)  # not before: until here what was given may still come live
                 subscriptions.closed_any = subscriptions.closed_now = True
-                self._shared.touched[change.session] = session
+                self._table.touched[change.session] = session
             done = frames.Done(change.request, change.warning)
             if session.durable is None:
-                self._shared.tell_drops(session)  # under the policy that it had
-                self._shared.write(session, done)
+                self._drop_reports.send(session)  # under the policy that it had
+                self._out.write(session, done)
             elif change.connection == session.connection:
                 self._journal.when(change.portion, partial(self._done, session, change.connection, done))
             initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
@@ -283,7 +306,7 @@ class SubscriptionIntake:
     def ask_for_valid(self) -> None:
         """After a recovery, look for valid publications for the subscriptions to which an earlier incarnation had not
         given everything; the matchers hold them again."""
-        for number, session in self._shared.sessions.items():
+        for number, session in self._table.sessions.items():
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)
                 if not initial.asking and held is not None and held.change not in self._changes.underway:
@@ -291,7 +314,7 @@ class SubscriptionIntake:
 
     def _done(self, session: Session, connection: int | None, done: frames.Done) -> None:
         if connection == session.connection:
-            self._shared.write(session, done)
+            self._out.write(session, done)
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:

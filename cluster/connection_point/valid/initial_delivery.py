@@ -11,16 +11,21 @@ from collections.abc import Callable
 from functools import partial
 from itertools import islice
 
+from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.audience import addressed_valid
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial import Initial, frame_of
 from cluster.connection_point.valid.validity import PIECE, Validity
 from cluster.messages import ValidPublication
+from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 16
 """Subscriptions of one session that are given valid publications at the same time; for each, a piece from every
@@ -33,9 +38,25 @@ FORGETTING_MS = 20_000
 class InitialDelivery:
     """Gives valid publications to the subscriptions in `Session.serving`."""
 
-    def __init__(self, shared: Shared, journal: Journal, validity: Validity, folds: Folds) -> None:
-        self._shared = shared
-        self._sweep = Sweep(shared.sessions, FORGETTING_MS)
+    def __init__(
+        self,
+        config: Config,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        watermarks: Watermarks,
+        journal: Journal,
+        validity: Validity,
+        folds: Folds,
+    ) -> None:
+        self._limits = config.client_limits
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._watermarks = watermarks
+        self._sweep = Sweep(self._table.sessions, FORGETTING_MS)
         self._journal = journal
         self._validity = validity
         self._folds = folds
@@ -43,7 +64,7 @@ class InitialDelivery:
     def look_about(self) -> None:
         """Take note of the connection points to ask: those of the view and of the next one."""
         slots: set[int] = set()
-        for view in (self._shared.view, self._shared.next):
+        for view in (self._membership.view, self._membership.next):
             if view is not None:
                 slots.update(view.connection_points)
         self._validity.view(slots)
@@ -55,24 +76,22 @@ class InitialDelivery:
         if self._validity.found:
             found, self._validity.found = self._validity.found, set()
             for number in sorted({number for number, _ in found}):
-                session = self._shared.sessions.get(number)
+                session = self._table.sessions.get(number)
                 if session is not None:
-                    self._shared.touched[number] = session
+                    self._table.touched[number] = session
         if self._validity.withdrawn:
             withdrawn, self._validity.withdrawn = self._validity.withdrawn, []
             for number, answer in withdrawn:
-                connection = self._shared.connections.get(number)
+                connection = self._table.connections.get(number)
                 if connection is not None and connection.session is not None:
-                    self._shared.write(connection.session, answer)
+                    self._out.write(connection.session, answer)
 
     def give(self, number: int, session: Session) -> None:
         """Write valid publications to the client as far as it has credit, and ask for more."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             while room := session.outbox.flight.room:
-                found, passed = initial.take(
-                    min(room, PIECE), self._shared.limits.frame_bytes // 2, _wanted(session, initial)
-                )
+                found, passed = initial.take(min(room, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial))
                 self._note_settled((*found, *passed))
                 given = found if session.guard is None else session.guard.admitted_valid(found)
                 given = addressed_valid(session, initial.number, given)
@@ -81,14 +100,14 @@ class InitialDelivery:
                     self._folds.take_valid(session, initial.number, given, last=over)
                     given = []
                 if given or over:
-                    self._shared.write(session, frame_of(initial.number, given, last=over))
-                    self._shared.counters["valid_given"] += len(given)
+                    self._out.write(session, frame_of(initial.number, given, last=over))
+                    self._counters["valid_given"] += len(given)
                 if given:
                     session.outbox.flight.add(len(given), sum(len(one.payload) + 28 for one in given))
                 if over:
                     self._validity.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
-                    if not initial.prune(self._shared.watermarks.upto):
+                    if not initial.prune(self._watermarks.upto):
                         del session.subscriptions.initials[initial.number]
                 if over or not found:
                     break
@@ -114,12 +133,12 @@ class InitialDelivery:
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Put what has been found into the queue; return whether the subscription has been given everything."""
         while not initial.over and durable.has_room(initial.number):
-            given, passed = initial.take(PIECE, self._shared.limits.frame_bytes // 2, _wanted(session, initial))
+            given, passed = initial.take(PIECE, self._limits.frame_bytes // 2, _wanted(session, initial))
             if not given and not passed:
                 break
             for key in self._note_settled((*given, *passed)):
                 # A later incarnation must not take it for new either.
-                self._journal.write(Took(*key, self._shared.watermarks.upto(key)))
+                self._journal.write(Took(*key, self._watermarks.upto(key)))
             for one in (*given, *passed):
                 if one.settled:
                     durable.mark((one.publisher, one.instance), one.sequence)
@@ -130,7 +149,7 @@ class InitialDelivery:
                 self._folds.take_valid(session, initial.number, given, last=False)
                 given = []
             durable.give(initial.number, given)
-            self._shared.counters["valid_given"] += len(given)
+            self._counters["valid_given"] += len(given)
         return initial.over
 
     def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
@@ -139,7 +158,7 @@ class InitialDelivery:
         origins: dict[tuple[str, int], None] = {}
         for one in publications:
             if one.settled:
-                self._shared.watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
                 origins[one.publisher, one.instance] = None
         return origins
 
@@ -147,7 +166,7 @@ class InitialDelivery:
         """Return a function from a publisher to its last sequence that was offered to the session live."""
         if session.durable is not None and session.durable.marks is not None:
             return session.durable.marks.upto
-        return self._shared.watermarks.upto
+        return self._watermarks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
         """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""

@@ -207,7 +207,7 @@ async def test_a_condition_whose_session_is_lost_begins_anew_and_says_so():
         await client.publish({"station": "a", "x": 1})
         results = await client.subscribe("condition == 'c'")
         parts = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts
-        session = parts.shared.by_client_id["condition/c"]
+        session = parts.table.by_client_id["condition/c"]
         parts.login.take_over(session, same_instance=True)
         parts.durable_sessions.end(session)
         assert (await anext(results)).what == "restarted"

@@ -221,7 +221,7 @@ def test_only_what_a_new_matcher_owns_is_sent_to_it_again() -> None:
     client = edge.login()
     for number in range(3):
         edge.subscribe(client, number)
-    session = edge.machine._shared.connections[client].session
+    session = edge.machine.parts.table.connections[client].session
     assert session is not None
     held = list(session.subscriptions.held.values())
     recover(edge, after, (MATCHER, 1))
@@ -240,7 +240,7 @@ def test_a_new_matcher_gets_all_it_holds_and_a_failover_needs_nothing() -> None:
     client = edge.login()
     for number in range(3):
         edge.subscribe(client, number)
-    held = list(edge.machine._shared.connections[client].session.subscriptions.held.values())
+    held = list(edge.machine.parts.table.connections[client].session.subscriptions.held.values())
     recover(edge, grid_view([[0, 1], [1]], 2), (MATCHER, 1))
     assert [one for _, changes in changes_of(edge) for one in changes] == held
     recover(edge, grid_view([[1], [1]], 3), (MATCHER, 0))
@@ -594,7 +594,7 @@ def test_a_view_change_that_was_underway_is_forgotten() -> None:
     edge.say(client, publish(1))
     tell(edge, prepare(view(2, access_points=(0, 1))))
     recover(edge, view(3))
-    assert edge.machine._shared.next is None
+    assert edge.machine.parts.membership.next is None
     edge.to_peers()
     resume(edge, 3)
     ((peer, _),) = edge.to_peers()

@@ -15,7 +15,10 @@ from msgspec.structs import replace
 from cluster.conditions.definition import shared_definition, shared_name
 from cluster.config import Config
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
@@ -51,13 +54,19 @@ class ConditionRequests:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
         config: Config,
         filter_work: FilterWork,
         filter_parsing: FilterParsing,
         permissions: ReceivePermissions,
     ) -> None:
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
         self._filter_work = filter_work
         self._filter_parsing = filter_parsing
         self._permissions = permissions
@@ -84,7 +93,7 @@ class ConditionRequests:
         self._filter_parsing.forget(connection.number)
         if error is not None:
             position = error.position if isinstance(error, FilterError) else None
-            self._shared.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))
+            self._out.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))
         else:
             self._ask(connection, frame.request, ConditionRequest(0, frame.action, _of(definition, session.permission)))
         cost = MERGE_US * merges
@@ -116,23 +125,25 @@ class ConditionRequests:
             return False
         self.forget(connection)
         if asked.answer.code:
-            self._shared.write(session, _frame(asked.request, asked.answer))
+            self._out.write(session, _frame(asked.request, asked.answer))
         else:
             self._leased[asked.message.definition.name] = asked.message.definition
         return bool(asked.answer.code)
 
     def tick(self) -> None:
         """Renew the leases when it is time, or when a subscriber has another permission."""
-        if self._shared.view is not None and (self._permissions.renewed_shared or self._shared.now_ms >= self._due_ms):
+        if self._membership.view is not None and (
+            self._permissions.renewed_shared or self._clock.now_ms >= self._due_ms
+        ):
             self._permissions.renewed_shared = False
-            self._due_ms = self._shared.now_ms + self._renew_ms
+            self._due_ms = self._clock.now_ms + self._renew_ms
             self._renew_leases()
 
     def _renew_leases(self) -> None:
         """Tell the coordinator all shared rules that have subscribers here; it starts those that do not run."""
         known, self._leased = self._leased, {}
         names: dict[str, None] = {}
-        for session in self._shared.sessions.values():
+        for session in self._table.sessions.values():
             for number, held in session.subscriptions.held.items():
                 name = shared_name(held.normal_form)
                 if name and name not in self._leased:
@@ -142,7 +153,7 @@ class ConditionRequests:
                         self._leased[name] = _of(definition, session.permission)
         for name in names:
             request = ConditionRequest(0, "renew", self._leased.get(name, Definition(name)))
-            self._shared.out.append(Send(COORDINATOR_PEER, request))
+            self._out.append(Send(COORDINATOR_PEER, request))
 
     def _definition_of(self, session: Session, number: int) -> Definition | None:
         try:
@@ -157,11 +168,11 @@ class ConditionRequests:
         message = replace(message, number=self._last_number)
         self._asked[connection.number] = AskedCondition(request, message)
         self._connections[message.number] = connection.number
-        self._shared.out.append(Send(COORDINATOR_PEER, message))
+        self._out.append(Send(COORDINATOR_PEER, message))
 
     def ask_again(self) -> None:
         """Repeat what is not answered, and the leases, as the coordinator may be a new process."""
-        self._shared.out += [Send(COORDINATOR_PEER, one.message) for one in self._asked.values() if one.answer is None]
+        self._out.extend(Send(COORDINATOR_PEER, one.message) for one in self._asked.values() if one.answer is None)
         self._due_ms = 0
 
     def answered(self, answer: ConditionAnswer) -> None:
@@ -169,13 +180,13 @@ class ConditionRequests:
         number = self._connections.get(answer.number)
         if number is None:
             return
-        asked, connection = self._asked[number], self._shared.connections[number]
+        asked, connection = self._asked[number], self._table.connections[number]
         if asked.message.definition.kind == "shared":
             asked.answer = answer
             return
         self.forget(connection)
         assert connection.session is not None, "a request before the login"
-        self._shared.write(connection.session, _frame(asked.request, answer))
+        self._out.write(connection.session, _frame(asked.request, answer))
 
     def forget(self, connection: Connection) -> None:
         """Forget the request of a connection, if it has one."""

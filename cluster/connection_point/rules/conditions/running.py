@@ -14,8 +14,16 @@ from cluster.conditions.definition import UNRESTRICTED
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
 from cluster.config import Config
-from cluster.connection_point.parts import Parts
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.login import Login
+from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
 from cluster.messages import (
     COORDINATOR_PEER,
@@ -56,9 +64,31 @@ class RunningConditions:
     _version: of the definitions; 0 while the cluster has never had a condition.
     """
 
-    def __init__(self, parts: Parts, config: Config, take: Callable[[ClientBytes], None]) -> None:
-        self._parts = parts
-        self._shared = parts.shared
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        public_conditions: dict[str, Definition],
+        journal: Journal,
+        resident_sessions: ResidentSessions,
+        durable_sessions: DurableSessions,
+        connections: Connections,
+        login: Login,
+        validity: Validity,
+        take: Callable[[ClientBytes], None],
+    ) -> None:
+        self._clock = clock
+        self._table = table
+        self._out = out
+        self._public_conditions = public_conditions
+        self._journal = journal
+        self._resident_sessions = resident_sessions
+        self._durable_sessions = durable_sessions
+        self._connections = connections
+        self._login = login
+        self._validity = validity
         self._config = config
         self._take = take
         self._limits = ResultLimits(
@@ -82,28 +112,29 @@ class RunningConditions:
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = {one.name: one for one in message.definitions}
-            self._shared.conditions = {
+            self._public_conditions.clear()
+            self._public_conditions |= {
                 one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED
             }
             self._look()
             in_force = Send(COORDINATOR_PEER, DefinitionsInForce(message.version))
-            self._parts.journal.then(lambda: self._shared.out.append(in_force))
+            self._journal.then(lambda: self._out.append(in_force))
             return
         definition = self._definitions.get(message.name)
-        has_session = self._parts.resident_sessions.find(PUBLISHER_PREFIX + message.name) is not None
+        has_session = self._resident_sessions.find(PUBLISHER_PREFIX + message.name) is not None
         if definition is not None and not has_session and message.name not in self._connected():
-            self._connect(definition, new_instance(definition.generation, self._shared.time_us))
+            self._connect(definition, new_instance(definition.generation, self._clock.time_us))
 
     def tick(self) -> None:
         """Now and then, look for sessions without a runner, and repeat reports that have had no effect."""
-        if self._version and self._shared.now_ms - self._looked_ms >= LOOK_MS:
-            self._looked_ms = self._shared.now_ms
+        if self._version and self._clock.now_ms - self._looked_ms >= LOOK_MS:
+            self._looked_ms = self._clock.now_ms
             self._look()
             for runner in self.runners.values():
                 self._report(runner.report)
 
     def _connected(self) -> set[str]:
-        return {one.definition.name for number, one in self.runners.items() if number in self._shared.connections}
+        return {one.definition.name for number, one in self.runners.items() if number in self._table.connections}
 
     def _is_gone(self, name: str, generation: int) -> bool:
         """Tell whether a generation was removed or replaced. One above the version is newer than the list here."""
@@ -112,57 +143,58 @@ class RunningConditions:
 
     def _look(self) -> None:
         """Remove the runners, sessions and valid results of generations that are gone; connect the other sessions."""
-        parts, shared = self._parts, self._shared
         for number, runner in self.runners.items():
-            if number in shared.connections and self._is_gone(runner.definition.name, runner.definition.generation):
-                parts.connections.forget(shared.connections[number])
-                shared.out.append(CloseClient(number))
+            if number in self._table.connections and self._is_gone(
+                runner.definition.name, runner.definition.generation
+            ):
+                self._connections.forget(self._table.connections[number])
+                self._out.append(CloseClient(number))
         connected = self._connected()
-        for client_id in parts.resident_sessions.client_ids:
+        for client_id in self._resident_sessions.client_ids:
             name = client_id.removeprefix(PUBLISHER_PREFIX)
-            durable = parts.resident_sessions.find(client_id) if name != client_id and name not in connected else None
+            durable = self._resident_sessions.find(client_id) if name != client_id and name not in connected else None
             if durable is None or durable.frozen_to is not None or not durable.is_known_here:
                 continue
             if self._is_gone(name, generation_of(durable.instance)):
-                parts.durable_sessions.end(shared.sessions[durable.number])
+                self._durable_sessions.end(self._table.sessions[durable.number])
             elif generation_of(durable.instance) <= self._version:
                 self._connect(self._definitions[name], durable.instance)
-        for publisher, instance in parts.validity.store.origins(PUBLISHER_PREFIX):
+        for publisher, instance in self._validity.store.origins(PUBLISHER_PREFIX):
             if self._is_gone(publisher.removeprefix(PUBLISHER_PREFIX), generation_of(instance)):
-                parts.validity.store.remove_all(publisher, instance)
+                self._validity.store.remove_all(publisher, instance)
 
     def _connect(self, definition: Definition, instance: int) -> None:
-        if not self._parts.login.takes_durable:
+        if not self._login.takes_durable:
             return
         try:
-            runner = ConditionRunner(definition, self._limits, self._shared.limits.publications_per_frame)
+            runner = ConditionRunner(definition, self._limits, self._config.client_limits.publications_per_frame)
         except FilterError as error:
             self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
             return
         self._next_connection -= 1
         self.runners[self._next_connection] = runner
         # The connection may do everything; the definer's permission is a part of the condition's filter.
-        connection = self._parts.connections.open_inside(self._next_connection)
+        connection = self._connections.open_inside(self._next_connection)
         hello = frames.Hello(
             frames.VERSION,
             PUBLISHER_PREFIX + definition.name,
             instance,
-            min(RECEIVE_WINDOW, self._shared.flow.publish_window),
+            min(RECEIVE_WINDOW, self._config.flow.publish_window),
             durable=True,
             expires_s=self._config.durable.expires_s_max,
             max_deliver=MAX_DELIVER,
             durable_folds=True,
         )
         try:
-            self._parts.login.enter(connection, hello)
+            self._login.enter(connection, hello)
         except Refusal as refusal:
-            self._parts.connections.refuse(connection, refusal.bye)
+            self._connections.refuse(connection, refusal.bye)
 
     def _report(self, report: ConditionReport | None) -> None:
         if report is None or self._is_gone(report.name, report.generation):
             return
         if report.outcome != self._definitions[report.name].state:
-            self._shared.out.append(Send(COORDINATOR_PEER, report))
+            self._out.append(Send(COORDINATOR_PEER, report))
 
     # Frames ------------------------------------------------------------------------------------------------------
 
@@ -189,12 +221,12 @@ class RunningConditions:
                 self._give(instruction.connection, decode_server_frame(instruction.data[4:]))
 
     def _give(self, number: int, frame: frames.ServerFrame) -> None:
-        runner, shared = self.runners[number], self._shared
+        runner = self.runners[number]
         former = runner.report
-        answers = runner.receive(frame, shared.time_us)
+        answers = runner.receive(frame, self._clock.time_us)
         if runner.report != former:
             self._report(runner.report)
-        connection = shared.connections.get(number)
+        connection = self._table.connections.get(number)
         if answers and connection is not None:
             connection.reader.limit = UNLIMITED_FRAME_BYTES  # a result is larger than its reading
-            self._take(ClientBytes(number, b"".join(map(encode_frame, answers)), shared.time_us))
+            self._take(ClientBytes(number, b"".join(map(encode_frame, answers)), self._clock.time_us))

@@ -8,7 +8,7 @@ that wait at the same time share one barrier.
 from __future__ import annotations
 
 from cluster.connection_point.clients.sessions import Sessions
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.messages import ACCESS_POINT, Peer, client_key, subscription_id
 from cluster.messages.ids import SUBSCRIPTION_MASK
@@ -23,8 +23,8 @@ class MatcherBarrier:
     _nobody:  the number of a session that does not exist.
     """
 
-    def __init__(self, shared: Shared, changes: Changes, sessions: Sessions) -> None:
-        self._shared = shared
+    def __init__(self, membership: Membership, changes: Changes, sessions: Sessions) -> None:
+        self._membership = membership
         self._all_changes = changes
         self._sessions = sessions
         self.former: View | None = None
@@ -46,8 +46,7 @@ class MatcherBarrier:
         return barrier <= self._sent - bool(self._changes)
 
     def _send(self) -> None:
-        shared = self._shared
-        views = [view for view in (self.former, shared.view, shared.next) if view is not None]
+        views = [view for view in (self.former, self._membership.view, self._membership.next) if view is not None]
         access_points = views[0].access_points
         if any(view.access_points != access_points for view in views):
             return  # access points that come or go cannot be reached from here, so it waits for the end of that
@@ -56,7 +55,9 @@ class MatcherBarrier:
             return  # every later change is behind these publications anyway
         if self._nobody is None:
             self._nobody = self._sessions.number()
-        subscriptions = _one_for_each_matcher(subscription_id(client_key(shared.slot, self._nobody), 0), views)
+        subscriptions = _one_for_each_matcher(
+            subscription_id(client_key(self._membership.slot, self._nobody), 0), views
+        )
         for slot in access_points:
             removals = [self._all_changes.note(self._nobody, None, None, one, None) for one in subscriptions]
             self._changes += [one.change for one in removals]

@@ -28,7 +28,11 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folds import Folds
-from cluster.connection_point.shared import Shared
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
@@ -88,7 +92,11 @@ class ContextSwitching:
 
     def __init__(
         self,
-        shared: Shared,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
         limits: FilterLimits,
         changes: Changes,
         barrier: MatcherBarrier,
@@ -99,7 +107,11 @@ class ContextSwitching:
         client_departure: ClientDeparture,
         folds: Folds,
     ) -> None:
-        self._shared = shared
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
         self._limits = limits
         self._changes = changes
         self._barrier = barrier
@@ -177,17 +189,17 @@ class ContextSwitching:
 
     def step(self) -> None:
         """Go on with the changes that are underway; called once a round."""
-        if not self._busy or self._shared.recovering:
+        if not self._busy or self._membership.recovering:
             return
         spent = 0
         for number in list(self._busy):
             requests = self._busy.pop(number)
-            if self._shared.sessions.get(number) is requests.session:
+            if self._table.sessions.get(number) is requests.session:
                 spent += self._turn(requests)
             if spent >= ROUND_US:
                 break
         if spent:
-            self._shared.out.append(Again())
+            self._out.append(Again())
 
     def _turn(self, requests: ContextRequests) -> int:
         """Work for a client that is not in `_busy`, and put it at the end if work is left; return the cost."""
@@ -280,12 +292,12 @@ class ContextSwitching:
         if limit is not None:
             sizes = {number: len(one.form(session.permission, self._limits)) for number, one in change.filings.items()}
             if reason := session.subscriptions.held.refusal(sizes, limit):
-                self._shared.counters["refused_subscriptions"] += 1
+                self._counters["refused_subscriptions"] += 1
                 raise FilterError(reason, limit=limit)
 
     def _normalise(self, session: Session, number: int, filing: Filing) -> Iterator[int]:
         """Work out a filing's normal form, within the user's budget for filters. Raises FilterError."""
-        connection = None if session.connection is None else self._shared.connections[session.connection]
+        connection = None if session.connection is None else self._table.connections[session.connection]
         text, parsing = session.spelling(number), self._filter_parsing
         while connection is not None and self._filter_work.must_wait(connection, text):
             yield WAIT
@@ -318,9 +330,9 @@ class ContextSwitching:
         valid = filters.unserved | {number for one in change.exact for number in one.users & filters.valid}
         for number in sorted(valid & session.subscriptions.held.keys()):
             self._give_valid(session, filters, number)
-        filters.switch(change.exact, change.filed, self._shared.time_us)
+        filters.switch(change.exact, change.filed, self._clock.time_us)
         if change.filings:
-            filters.distrust(change.filings, self._shared.time_us + CLOCKS_US)
+            filters.distrust(change.filings, self._clock.time_us + CLOCKS_US)
         session.context.clear()  # in place: the session's folds read this dict
         session.context.update(change.context)
         self._folds.context_changed(session)
@@ -343,7 +355,7 @@ class ContextSwitching:
             session.durable.serve(number, initial)
         else:
             subscriptions.serving[number] = subscriptions.initials[number] = initial
-            self._shared.write(session, frame_of(number, [], last=False))  # before Done, so that `caught_up` waits
+            self._out.write(session, frame_of(number, [], last=False))  # before Done, so that `caught_up` waits
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
@@ -374,13 +386,13 @@ class ContextSwitching:
     def _confirm(self, session: Session, frames: list[SetContext]) -> None:
         for frame in frames:
             if session.durable is None:
-                self._shared.write(session, Done(frame.request))
+                self._out.write(session, Done(frame.request))
             else:
                 self._journal.then(partial(self._answer, session, session.connection, Done(frame.request)))
 
     def _answer(self, session: Session, connection: int | None, answer: Done | Refused) -> None:
         if connection == session.connection:
-            self._shared.write(session, answer)
+            self._out.write(session, answer)
 
 
 def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:

@@ -258,7 +258,7 @@ async def test_who_comes_before_the_first_tick_is_not_taken_for_silent() -> None
     async with sockets() as cluster, connect(cluster.doors[0], client_id="early") as early:
         subscription = await early.subscribe("exists n")
         machine: Any = cluster.roles[Peer(CONNECTION_POINT, 0)].machine
-        while not (machine._shared.now_ms and cluster.coordinator._shared.now_ms):
+        while not (machine.parts.clock.now_ms and cluster.coordinator._shared.now_ms):
             await asyncio.sleep(0.01)
         assert cluster.coordinator.status()["lost"] == 0
         await early.publish({"n": 1})
@@ -310,7 +310,7 @@ async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp
             _ask(writer, requests, lambda number: encode_frame(Subscribe(number, 0, "(" + "x" * 40, "block")))
         )
         machine: Any = cluster.roles[Peer(CONNECTION_POINT, 0)].machine
-        while not any(one.full_ms is not None for one in machine._shared.connections.values()):
+        while not any(one.full_ms is not None for one in machine.parts.table.connections.values()):
             await asyncio.sleep(0.01)
         url = cluster.doors[0].replace("kittiwake:", "kittiwakes:") if has_tls else cluster.doors[0]
         async with connect(url, client_id="other", **options) as other:

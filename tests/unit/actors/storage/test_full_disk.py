@@ -98,10 +98,10 @@ async def test_a_subscriber_that_waits_for_the_disk_is_not_slow_and_the_cluster_
         await lab.publish({"n": 1}, ack="none")
         await until(lambda: cluster.gauge(CONNECTION_POINT, "disk_full"))
         await lab.publish_many([{"n": 2}] * 5, ack="none")
-        shared = cluster.roles[HOME].machine.parts.shared
-        await until(lambda: any(session.holds for session in shared.sessions.values()))
-        later_ms = shared.now_ms + 400
-        await until(lambda: shared.now_ms > later_ms)
+        parts = cluster.roles[HOME].machine.parts
+        await until(lambda: any(session.holds for session in parts.table.sessions.values()))
+        later_ms = parts.clock.now_ms + 400
+        await until(lambda: parts.clock.now_ms > later_ms)
         assert cluster.gauge(CONNECTION_POINT, "slow_disconnected") == 0
     await cluster.close()
     assert cluster.failures == []

@@ -288,9 +288,9 @@ def test_nothing_is_kept_of_clients_that_are_gone() -> None:
         assert gauges[name] == 0, name
     machine = edge.machine
     assert not machine.parts.changes.underway
-    assert not machine._shared.by_client_id
+    assert not machine.parts.table.by_client_id
     assert not machine.parts.connections._waiting
-    assert not machine._shared.touched
+    assert not machine.parts.table.touched
     assert machine.parts.publication_intake.credit.publishers == 0
 
 

@@ -24,7 +24,7 @@ TOKENS = Tokens(issuer=ISSUER, audience="kittiwake", keys=keys(public("ES", "ES2
 
 def install(edge, users=None, **roles):
     document = UsersDocument(ROLES | roles, users or {}, TOKENS)
-    edge.feed(Received(COORDINATOR_PEER, Users(edge.machine.parts.shared.gate.version + 1, encode(document))))
+    edge.feed(Received(COORDINATOR_PEER, Users(edge.machine.parts.gate.version + 1, encode(document))))
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def login(edge, role, client_id, seconds=600, *, durable=False):
     connection = say(edge, greeting("", issued(role, seconds), client_id, durable=durable))
     if durable:
         edge.feed(Received(COORDINATOR_PEER, HomeFound(f"ana{client_id}", connection, 0, "")))
-    return connection, edge.machine.parts.shared.connections[connection].session
+    return connection, edge.machine.parts.table.connections[connection].session
 
 
 def test_a_connection_does_not_gain_the_role_of_a_later_token(edge):
@@ -74,7 +74,7 @@ def test_a_guest_does_not_become_the_user_who_is_added_under_its_name(edge):
 def test_logins_with_other_limits_do_not_refill_each_others_budget_for_filters(edge):
     install(edge, district=Role(receive="all", limits=Limits(filter_ms_per_s=1)))
     parts = edge.machine.parts
-    slow, fast = (parts.shared.connections[login(edge, role, f"/{role}")[0]] for role in ROLES)
+    slow, fast = (parts.table.connections[login(edge, role, f"/{role}")[0]] for role in ROLES)
     parts.filter_work.spend(slow, 1_000_000)
     assert not parts.filter_work.must_wait(fast, None)
     assert parts.filter_work.must_wait(slow, None)
@@ -117,7 +117,7 @@ def test_a_new_token_extends_the_login_and_brings_its_role(edge):
     install(edge, district=Role())
     assert session.permission.receives == "none"
     edge.pass_ms(2900)
-    assert session.connection in edge.machine.parts.shared.connections
+    assert session.connection in edge.machine.parts.table.connections
     edge.pass_ms(2200)
     assert edge.bye(connection).code == "expired"
 

@@ -118,7 +118,7 @@ def test_what_a_client_sent_before_it_left_counts_though_it_was_behind() -> None
     rounds(edge)
     sent = [message for _, message in edge.to_peers()]
     assert [type(message).__name__ for message in sent] == ["SessionClosed", "Publications"]
-    assert loud not in edge.machine._shared.connections
+    assert loud not in edge.machine.parts.table.connections
 
 
 def test_a_paused_client_is_not_taken_for_a_silent_one() -> None:
@@ -264,7 +264,7 @@ def test_goodbye_behind_a_backlog_is_a_clean_end() -> None:
     while CloseClient(loud) not in out:
         out = edge.feed(Drained())
     assert any(isinstance(message, Publications) for _, message in edge.to_peers())
-    assert loud not in edge.machine._shared.connections
+    assert loud not in edge.machine.parts.table.connections
 
 
 def test_a_subscription_number_far_away_costs_no_memory() -> None:

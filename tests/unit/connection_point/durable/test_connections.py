@@ -43,7 +43,7 @@ def connect(bench: Bench, *, known: bool = True, client_id: str = "lab") -> int:
 
 def publishing_key(bench: Bench) -> int:
     """Return the key under which the session's present connection publishes."""
-    session = next(one for one in bench.machine._shared.sessions.values() if one.durable is not None)
+    session = next(one for one in bench.machine.parts.table.sessions.values() if one.durable is not None)
     return session.publications.key
 
 

@@ -47,12 +47,11 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
 @conversation
 async def test_rates_are_measured_between_two_questions():
     async with LocalCluster() as cluster, cluster.connect("lab", durable=True) as lab:
-        shared = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine._shared
+        table = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts.table
 
         def rates(at_ms):
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(shared, "now_ms", at_ms)
-                (row,) = msgspec.json.decode(clients_listed(ListClients(1, "", "rate", 1), shared).document)["clients"]
+            listed = clients_listed(ListClients(1, "", "rate", 1), 0, table, at_ms)
+            (row,) = msgspec.json.decode(listed.document)["clients"]
             return row["publications_per_s"], row["notifications_per_s"]
 
         await lab.subscribe("n < 4")

@@ -80,7 +80,7 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
 @pytest.mark.parametrize(("other", "size"), [({}, 3), ({"client_id": "other"}, None), ({"instance": 12345}, None)])
 def test_a_state_is_taken_from_the_same_client_alone(other, size) -> None:
     edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
-    session = edge.machine._shared.by_client_id[KNOWING.client_id]
+    session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
     piece = HandFolds(7, session.key, session.client_id, session.instance, 0, 10, b"abc")
     edge.machine.parts.fold_moves.receive(1, msgspec.structs.replace(piece, **other))
     edge.drain()
@@ -93,4 +93,4 @@ def test_a_successor_that_cannot_be_holds_nobody_up(successor) -> None:
     edge.subscribe(connection, 1, SUM)
     edge.say(connection, frames.MoveOver(True))
     edge.say(connection, frames.Moved(successor))
-    assert edge.machine.parts.fold_moves.hand_over(edge.machine._shared.by_client_id[KNOWING.client_id])
+    assert edge.machine.parts.fold_moves.hand_over(edge.machine.parts.table.by_client_id[KNOWING.client_id])

@@ -197,7 +197,7 @@ def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable
     client = durable_client(bench) if durable else bench.login()
     subscribe_to_valid(bench, client)
     number = bench.session_number(client)
-    session = bench.machine._shared.sessions[number]
+    session = bench.machine.parts.table.sessions[number]
     bench.pass_ms(FORGET_MS)
     assert list(session.subscriptions.initials) == [0], "both may still come"
     bench.deliver((1, 1, [(number, [0])]))
@@ -213,15 +213,15 @@ def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable
 
 def test_a_durable_session_that_ends_has_no_name_any_more() -> None:
     bench = Bench()
-    bench.machine._shared.client_names._wanted = True
+    bench.machine.parts.client_names._wanted = True
     client = durable_client(bench)
     bench.say(client, frames.Subscribe(0, 0, "a > 1", "block"))
     bench.confirm_changes()
     bench.close(client)
     again = durable_client(bench, known=True)
-    assert list(bench.machine._shared.client_names._names.values()) == ["lab"], (
+    assert list(bench.machine.parts.client_names._names.values()) == ["lab"], (
         "it is owed notifications while it is away"
     )
     bench.say(again, frames.Goodbye(end_session=True))
     bench.drain()
-    assert bench.machine._shared.client_names._names == {}
+    assert bench.machine.parts.client_names._names == {}

@@ -85,7 +85,7 @@ def test_if_a_slice_dies_first_nobody_will_tell() -> None:
     edge.say(stays, publish(1, 2))
     gone_key, key = edge.key(gone), edge.key(stays)
     edge.close(gone)
-    view = edge.machine._shared.view
+    view = edge.machine.parts.membership.view
     assert view is not None
     edge.feed(Received(COORDINATOR_PEER, Recover(2, list(view.members), view.owners, [(MATCHER, 0)])))
     assert books(edge.machine.gauges()) == (5, 0, 0, 0, 0, 3, 2)
@@ -160,7 +160,7 @@ def test_a_scrape_is_as_much_work_for_many_subscriptions_as_for_few() -> None:
     def calls(subscriptions: int) -> int:
         matcher = Matcher(0, 1, Config())
         edge = Edge()
-        matcher.handle(Received(COORDINATOR_PEER, edge.machine._shared.view.install()))  # type: ignore[union-attr]
+        matcher.handle(Received(COORDINATOR_PEER, edge.machine.parts.membership.view.install()))  # type: ignore[union-attr]
         normal = encode_normal(parse("a > 1").normal_form)
         changes = [SubscriptionChange(number + 1, number, normal) for number in range(subscriptions)]
         matcher.handle(Received(Peer("access_point", 0), ApplyChanges(1, 0, changes)))

@@ -361,7 +361,7 @@ def test_the_clock_is_behind_and_stands_still_during_a_recovery() -> None:
     edge.pass_ms(6900)
     edge.drain()
     assert told(edge, connection) == []
-    view = edge.machine._shared.view
+    view = edge.machine.parts.membership.view
     assert view is not None
     edge.feed(Received(COORDINATOR_PEER, Recover(2, list(view.members), view.owners, [(MATCHER, 0)])))
     edge.pass_ms(15_000)

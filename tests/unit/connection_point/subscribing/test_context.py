@@ -135,7 +135,7 @@ async def test_an_update_adds_and_removes_names_and_nothing_is_left_after_close(
             await publish(me, 1, 2, 3)
         assert await take(stream, 3) == [2, 3, 1]
         await stream.close()
-        left = cluster._assembly.roles[HOME].machine._shared.by_client_id["me"].context_filters
+        left = cluster._assembly.roles[HOME].machine.parts.table.by_client_id["me"].context_filters
         assert (left.by_number, left.predicates) == ({}, {})
 
 
@@ -143,7 +143,7 @@ async def test_an_update_adds_and_removes_names_and_nothing_is_left_after_close(
 async def test_a_client_without_names_has_no_check():
     async with LocalCluster() as cluster, cluster.connect("me") as me:
         await me.subscribe("price == '$five' and `$n` > 1")
-        assert cluster._assembly.roles[HOME].machine._shared.by_client_id["me"].context_filters is None
+        assert cluster._assembly.roles[HOME].machine.parts.table.by_client_id["me"].context_filters is None
 
 
 @both_sessions

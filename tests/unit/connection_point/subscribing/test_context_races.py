@@ -45,17 +45,17 @@ async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_
     """Each publication is for one of `n > $limit` and `n <= $limit`, which different matchers hold."""
     async with LocalCluster(access_points=2, matchers=2) as cluster, contextlib.AsyncExitStack() as stack:
         stack.enter_context(applied(mutant) if is_broken else contextlib.nullcontext())
-        shared = cluster._assembly.roles[HOME].machine._shared
+        parts = cluster._assembly.roles[HOME].machine.parts
         me = await stack.enter_async_context(cluster.connect("me"))
-        session = shared.by_client_id["me"]
+        session = parts.table.by_client_id["me"]
         for name in map(str, count()):
             city = await stack.enter_async_context(cluster.connect(name))
-            if shared.by_client_id[name].access_point != session.access_point:
+            if parts.table.by_client_id[name].access_point != session.access_point:
                 break
         await me.set_context(limit=1)
         for matcher, text in enumerate(("n > $limit", "n <= $limit")):
             one = await me.subscribe(text)
-            while shared.view.holders(session.subscriptions.held[one.id].subscription)[0] != matcher:
+            while parts.membership.view.holders(session.subscriptions.held[one.id].subscription)[0] != matcher:
                 await one.close()
                 one = await me.subscribe(text)
         await me.subscribe("exists last")

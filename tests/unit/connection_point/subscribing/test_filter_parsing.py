@@ -200,7 +200,7 @@ def test_a_result_from_before_a_change_of_context_is_not_used(edge):
     connection = enter(edge)
     edge.say(connection, SetContext(9, {"v": "former"}))
     asked(edge, connection, f"{WIDE} and z == $v")
-    session = edge.machine.parts.shared.connections[connection].session
+    session = edge.machine.parts.table.connections[connection].session
     edge.machine.parts.contexts.set_context(session, SetContext(8, {"v": "later"}))  # as one that had been waiting
     while edge.tasks:
         work(edge)
@@ -217,7 +217,7 @@ def test_a_change_of_context_follows_a_permission_that_changes_meanwhile(edge):
     while edge.tasks:
         work(edge)
     assert edge.heard(connection) == [Done(0), Done(1)]
-    assert b"granted" in edge.machine.parts.shared.connections[connection].session.subscriptions.held[0].normal_form
+    assert b"granted" in edge.machine.parts.table.connections[connection].session.subscriptions.held[0].normal_form
 
 
 def comparable(parsed):

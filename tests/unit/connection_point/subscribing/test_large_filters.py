@@ -22,7 +22,7 @@ def holding_large_filters():
     edge, (client,), _ = crowd("a", held=COUNT)
     parts = edge.machine.parts
     for number in range(COUNT):
-        parts.changes.renew(parts.shared.by_client_id["a"], number, LARGE)
+        parts.changes.renew(parts.table.by_client_id["a"], number, LARGE)
     edge.drain()
     answer(edge, sent(edge))
     return edge, client

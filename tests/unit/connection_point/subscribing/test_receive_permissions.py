@@ -237,7 +237,7 @@ def test_what_is_taken_in_later_passes_untested(monkeypatch: pytest.MonkeyPatch)
     office.feed(users(2))
     office.drain()
     office.confirm(office.changes())
-    session = office.machine._shared.connections[connection].session
+    session = office.machine.parts.table.connections[connection].session
     assert session is not None
     assert session.guard is not None
     assert session.guard.until_us == NOW_US + CLOCKS_US
@@ -315,7 +315,7 @@ def test_a_filter_that_is_refused_by_now_keeps_its_normal_form(monkeypatch: pyte
     for sequence, attributes in enumerate((ELSEWHERE, HERE), 1):
         office.notify(connection, sequence, attributes, taken_us=NOW_US + 2 * CLOCKS_US)
     assert office.seen(connection) == [2]
-    session = office.machine._shared.connections[connection].session
+    session = office.machine.parts.table.connections[connection].session
     assert session is not None
     form = office.machine.parts.receive_permissions.own_form(session, 0)
     assert form == session.subscriptions.held[0].normal_form, "for an operator who asks"
@@ -330,7 +330,7 @@ def test_who_is_not_concerned_notices_nothing() -> None:
     office.drain()
     (change,) = office.changes()
     assert change.subscription >> SUBSCRIPTION_BITS == office.key(maria)
-    session = office.machine._shared.connections[operator].session
+    session = office.machine.parts.table.connections[operator].session
     assert session is not None
     assert session.guard is None
 

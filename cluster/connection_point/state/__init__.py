@@ -1,0 +1,8 @@
+"""State that several parts of a connection point use. Each part receives only the objects that it needs.
+
+clock         the current time
+membership    this connection point's slot, and the current and next view
+table         the connections and sessions
+output        the instructions that the current event has produced
+counters      the counters that become metrics
+"""

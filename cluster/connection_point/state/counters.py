@@ -1,0 +1,38 @@
+"""The counters of a connection point. Parts increment them; `ConnectionPoint.gauges` reports them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from cluster.connection_point.delivery.queue.outbox import REASONS
+
+Counters = dict[str, int]
+
+DROPPED_FOR = {reason: f"dropped_{reason.removeprefix('drop_')}" for reason in REASONS}
+"""The counter name for each reason to drop a notification. The counter `dropped` is their sum."""
+LOGINS_FOR = {
+    outcome: f"logins_{outcome}" for outcome in ("accepted", "wrong", "expired", "client_id", "too_many", "unavailable")
+}
+"""The counter name for each outcome of a login."""
+
+
+def new_counters() -> Counters:
+    """Return all counters, set to zero."""
+    return dict.fromkeys(
+        (
+            *("accepted", "acknowledged", "rejected", "notifications", "duplicates", "connections", "sessions"),
+            *("refused", "sent_again", "valid_given", "slow_disconnected", "dropped", *DROPPED_FOR.values()),
+            *("dropped_quota", "redelivered", "dead_letters", *LOGINS_FOR.values()),
+            *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
+            *("throttled_publish_us", "throttled_filters_us"),
+            *("folded", "told", "told_late", "fold_restarts"),
+        ),
+        0,
+    )
+
+
+def count_drops(counters: Counters, counts: Mapping[str, int]) -> None:
+    """Add the numbers of dropped notifications, given by reason, to the counters."""
+    for reason, count in counts.items():
+        counters["dropped"] += count
+        counters[DROPPED_FOR[reason]] += count

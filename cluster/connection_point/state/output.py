@@ -1,0 +1,39 @@
+"""The buffer of instructions that a connection point returns to its shell."""
+
+from __future__ import annotations
+
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.membership import Membership
+from cluster.messages import ACCESS_POINT, Instruction, Message, Peer, Send, SendClient
+from cluster.view.routing import access_point_of
+from cluster.wire import frames
+from cluster.wire.codec import encode_frame
+
+
+class Output(list[Instruction]):
+    """The instructions that the current event has produced, in order. Parts append; the state machine takes them."""
+
+    __slots__ = ("_membership",)
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+
+    def write(self, session: Session, frame: frames.Frame) -> None:
+        """Send a frame to the session's client, if it is connected."""
+        if session.connection is None:
+            return
+        if session.greeting is not None and isinstance(frame, frames.Ping | frames.Move):
+            return  # Welcome must come first. A skipped Ping or Move is repeated later, or is not needed.
+        self.append(SendClient(session.connection, encode_frame(frame)))
+
+    def relay(self, message: Message) -> None:
+        """Send a message to other connection points, through an access point."""
+        view = self._membership.view
+        assert view is not None, "a message to relay before the first view"
+        self.append(Send(Peer(ACCESS_POINT, access_point_of(view, self._membership.slot)), message))
+
+    def take(self) -> list[Instruction]:
+        """Remove and return all instructions."""
+        instructions = self[:]
+        self.clear()
+        return instructions

@@ -1,0 +1,21 @@
+"""The connections and sessions of a connection point."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from cluster.connection_point.records import Connection, Session
+
+
+@dataclass(slots=True)
+class ClientTable:
+    """Connections and sessions by their keys. The code that opens or ends one also adds or removes its entry."""
+
+    connections: dict[int, Connection] = field(default_factory=dict)
+    """Open connections by connection number."""
+    sessions: dict[int, Session] = field(default_factory=dict)
+    """Sessions by session number, including durable sessions whose client is offline."""
+    by_client_id: dict[str, Session] = field(default_factory=dict)
+    """The sessions that have a connection."""
+    touched: dict[int, Session] = field(default_factory=dict)
+    """Sessions, by number, that may have frames to send. `NotificationWriter` flushes them at the end of the round."""
