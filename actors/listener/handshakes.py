@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from actors.listener.certificate_files import CertificateFiles
-from actors.runtime.background import give_way
+from actors.background import give_way
 
 if TYPE_CHECKING:
     from actors.listener.tls_socket import TlsSocket

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from actors.runtime.background import give_way
+from actors.background import give_way
 from cluster.messages import FilterParsed
 
 NICENESS = 10

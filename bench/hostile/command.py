@@ -38,7 +38,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from actors.runtime.background import give_way
+from actors.background import give_way
 from bench.common.environment import environment
 from bench.common.load import PATIENT
 from bench.common.process import rss_mb, run, wait_until
