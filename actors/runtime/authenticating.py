@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
+import importlib
 import logging
 import os
 import ssl
@@ -16,12 +16,12 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
-from http.client import HTTPException, HTTPResponse
 from typing import Any
-from urllib.parse import urlsplit
+
+import msgspec
 
 from cluster.messages import Authenticated
-from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, question_of, read_answer
+from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, read_answer
 from cluster.users.gate import DirectoryCheck, LoginRequest
 
 NICENESS = 5
@@ -82,34 +82,37 @@ def _step_back() -> None:
 
 
 async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
-    """Ask the service whether it knows a user. It has DIRECTORY_S for everything, redirects are not followed, and a
-    proxy that the environment names is not used."""
+    """Send a login to the user directory and return its answer, or the reason why there is none.
+
+    The whole exchange may take DIRECTORY_S, and at most ANSWER_BYTES of the response body are read. Redirects are not
+    followed, and proxy settings in the environment are ignored.
+    """
+    # Only clusters with a directory need aiohttp. Importing it on the event loop would stall all clients.
+    await asyncio.to_thread(importlib.import_module, "aiohttp")
+    import aiohttp
+
+    login = {name: getattr(request, name) for name in ("user", "password", "client_id", "address")}
+    headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
+    if hook.token is not None:
+        headers["Authorization"] = f"Bearer {hook.token}"
     try:
-        async with asyncio.timeout(DIRECTORY_S):
-            received = await _exchange(hook, question_of(hook, request))
-        response = HTTPResponse(_Received(received))  # type: ignore[arg-type]
-        response.begin()
-        return read_answer(response.status, response.read(ANSWER_BYTES + 1))
+        tls = _context(hook.ca) if hook.url.lower().startswith("https:") else True
+        async with (
+            asyncio.timeout(DIRECTORY_S),
+            aiohttp.ClientSession(headers=headers, auto_decompress=False) as session,
+            session.post(hook.url, data=msgspec.json.encode(login), ssl=tls, allow_redirects=False) as response,
+        ):
+            try:
+                body = await response.content.readexactly(ANSWER_BYTES + 1)
+            except asyncio.IncompleteReadError as whole:
+                body = whole.partial
+            return read_answer(response.status, body)
     except TimeoutError:
-        return DirectoryAnswer(failure=f"nothing came within {DIRECTORY_S:g} s")
-    except (OSError, HTTPException, ValueError) as error:
+        return DirectoryAnswer(failure=f"no response within {DIRECTORY_S:g} s")
+    except aiohttp.ClientResponseError as error:  # its full text includes the URL, whose query may hold a secret
+        return DirectoryAnswer(failure=" ".join(error.message.split()))
+    except (aiohttp.ClientError, OSError, ValueError) as error:
         return DirectoryAnswer(failure=str(error) or type(error).__name__)
-
-
-async def _exchange(hook: Hook, question: bytes) -> bytes:
-    """Send the question on a connection of its own; return what comes until it ends. Raises OSError."""
-    parts = urlsplit(hook.url)
-    secure = parts.scheme == "https"
-    context = _context(hook.ca) if secure else None
-    reader, writer = await asyncio.open_connection(parts.hostname, parts.port or (443 if secure else 80), ssl=context)
-    try:
-        writer.write(question)
-        received = b""
-        while len(received) <= 4 * ANSWER_BYTES and (piece := await reader.read(ANSWER_BYTES)):
-            received += piece
-        return received
-    finally:
-        writer.transport.abort()
 
 
 @lru_cache(maxsize=4)
@@ -120,15 +123,3 @@ def _context(ca: str | None) -> ssl.SSLContext:
     if not (certificates := certificates_in(ca)):
         raise ValueError("hook.ca has no certificate")
     return ssl.create_default_context(cadata=certificates)
-
-
-class _Received:
-    """What HTTPResponse needs of a socket."""
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-
-    def makefile(self, mode: str) -> io.BytesIO:
-        """Return what has come."""
-        assert mode == "rb", mode
-        return io.BytesIO(self._data)

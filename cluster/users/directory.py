@@ -10,7 +10,7 @@ Everything else is no answer, and without an answer nobody comes in.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -20,9 +20,6 @@ from cluster.config import Settings
 from cluster.errors import ConfigError
 from cluster.loopback import is_loopback
 from cluster.users.named_files import DamagedFileError
-
-if TYPE_CHECKING:
-    from cluster.users.gate import LoginRequest
 
 ANSWER_BYTES: Final = 4096
 REFUSALS: Final = (401, 403, 404)
@@ -87,23 +84,6 @@ def check_hook(hook: Hook) -> None:
 def certificates_in(text: str) -> str:
     """Return the PEM certificates of a file without the comments around them, which `ssl` takes only in ASCII."""
     return "".join(f"{block}\n" for block in _CERTIFICATE.findall(text))
-
-
-def question_of(hook: Hook, request: LoginRequest) -> bytes:
-    """Return the HTTP request that asks for a user. The connection ends with the answer."""
-    said = {"user": request.user, "password": request.password}
-    body = msgspec.json.encode({**said, "client_id": request.client_id, "address": request.address})
-    parts = urlsplit(hook.url)
-    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    head = [
-        f"POST {target} HTTP/1.1",
-        f"Host: {parts.netloc}",
-        "Content-Type: application/json",
-        f"Content-Length: {len(body)}",
-        "Connection: close",
-        *([] if hook.token is None else [f"Authorization: Bearer {hook.token}"]),
-    ]
-    return "\r\n".join([*head, "", ""]).encode("ascii") + body
 
 
 def read_answer(status: int, body: bytes) -> DirectoryAnswer:

@@ -12,7 +12,7 @@ import pytest
 from cluster.conditions.definition import check_request
 from cluster.errors import ConfigError
 from cluster.messages import Users
-from cluster.users.directory import DirectoryAnswer, Hook, question_of, read_answer
+from cluster.users.directory import DirectoryAnswer, Hook, read_answer
 from cluster.users.document import Role, User, UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE, with_user
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest
@@ -177,16 +177,7 @@ def test_groups_and_several_roles_are_mapped_in_the_order_of_the_file():
         users_from(b"tokens: {issuer: i, audience: a, keys: k, roles: {/d3: none}}", "u.yaml", Path())
 
 
-def test_the_question_and_the_answers_of_a_directory() -> None:
-    hook = Hook(url="http://127.0.0.1:8080/login?realm=city", token="t")
-    head, _, body = question_of(hook, request("luis\r\nX: y", "ñ")).partition(b"\r\n\r\n")
-    assert head.decode().split("\r\n") == [
-        *("POST /login?realm=city HTTP/1.1", "Host: 127.0.0.1:8080", "Content-Type: application/json"),
-        *(f"Content-Length: {len(body)}", "Connection: close", "Authorization: Bearer t"),
-    ]
-    said = {"user": "luis\r\nX: y", "password": "ñ", "client_id": "/1", "address": "192.0.2.1"}
-    assert msgspec.json.decode(body) == said
-
+def test_the_answers_of_a_directory() -> None:
     assert read_answer(200, b'{"role": "district", "seconds": 3600, "more": 1}') == DirectoryAnswer("district", 3600)
     assert read_answer(200, b'{"role": "district"}') == DirectoryAnswer("district")
     assert read_answer(200, b'{"role": "district", "seconds": 1e300}') == DirectoryAnswer("district", 86_400)

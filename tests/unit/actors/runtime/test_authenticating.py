@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import ssl
+import subprocess
+import sys
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -89,14 +92,18 @@ async def directory(
         head = await reader.readuntil(b"\r\n\r\n")
         length = int(head.lower().partition(b"content-length: ")[2].partition(b"\r")[0])
         asked.append(head + await reader.readexactly(length))
-        if answer:
-            writer.write(answer)
-        else:
-            await reader.read()
+        writer.write(answer)
+        if not answer or b"keep-alive" in answer:
+            with suppress(ConnectionError):
+                await reader.read()
         writer.close()
+        with suppress(OSError):
+            await writer.wait_closed()
 
+    earlier = asyncio.all_tasks()
     async with await asyncio.start_server(serve, host, 0, ssl=context) as server:
         yield server.sockets[0].getsockname()[1]
+    await asyncio.gather(*(asyncio.all_tasks() - earlier))  # lets the server close its connections
 
 
 GOOD = b'HTTP/1.1 200 OK\r\nContent-Length: 35\r\n\r\n{"role": "district", "seconds": 60}'
@@ -114,13 +121,42 @@ async def test_a_directory_is_asked() -> None:
     authenticator.close()
 
 
+@conversation
+async def test_the_request_has_the_token_and_the_query_and_bypasses_proxies(monkeypatch):
+    asked, proxied = [], []
+    async with directory(GOOD, asked) as port, directory(GOOD, proxied) as proxy:
+        monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{proxy}")
+        monkeypatch.setenv("no_proxy", "")
+        hook = Hook(url=f"http://127.0.0.1:{port}/login?realm=a%26b", token="t")
+        await ask_directory(hook, LoginRequest("luis\r\nX: y", "ñ", "/1", "192.0.2.1"))
+    head, _, body = asked[0].partition(b"\r\n\r\n")
+    lines = head.decode().split("\r\n")
+    assert lines[0] == "POST /login?realm=a%26b HTTP/1.1"
+    assert {"Authorization: Bearer t", "Content-Type: application/json"} <= set(lines)
+    assert json.loads(body) == {"user": "luis\r\nX: y", "password": "ñ", "client_id": "/1", "address": "192.0.2.1"}
+    assert not proxied
+
+
+@conversation
+async def test_a_directory_may_keep_its_connection_open():
+    async with directory(GOOD.replace(b"OK", b"OK\r\nConnection: keep-alive"), []) as port:
+        assert await ask_directory(Hook(url=f"http://127.0.0.1:{port}/"), REQUEST) == DirectoryAnswer("district", 60)
+
+
+def test_a_connection_point_starts_without_importing_aiohttp():
+    program = "import sys, actors.runtime.start; sys.exit('aiohttp' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], check=True)
+
+
 @pytest.mark.parametrize(
     ("answer", "failure"),
     [
         (b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n", "it answered with status 500"),
         (b"HTTP/1.1 302 Found\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n", "it answered with status 302"),
         (b"SSH-2.0-x\r\n", "SSH-2.0-x"),
-        (GOOD[:-10], "its answer is not as expected"),
+        (GOOD[:-10], "payload is not completed"),
+        (b"HTTP/1.1 200 OK\r\nConnection: keep-alive\r\n\r\n" + b" " * 5_000, "its answer is not as expected"),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 100_000, "more than 8190 bytes"),
         (b"HTTP/1.1 200 OK\r\n\r\n" + b" " * 100_000, "its answer is not as expected"),
     ],
 )
@@ -138,13 +174,13 @@ def test_anything_but_an_answer_is_a_failure(answer: bytes, failure: str) -> Non
 
 
 def test_a_directory_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(authenticating, "DIRECTORY_S", 0.05)
+    monkeypatch.setattr(authenticating, "DIRECTORY_S", 0.2)
 
     @conversation
     async def check() -> None:
         async with directory(b"", []) as port:
             hook = Hook(url=f"http://127.0.0.1:{port}/")
-            assert (await ask_directory(hook, REQUEST)).failure == "nothing came within 0.05 s"
+            assert (await ask_directory(hook, REQUEST)).failure == "no response within 0.2 s"
         assert "Connect call failed" in (await ask_directory(hook, REQUEST)).failure
 
     check()
@@ -152,7 +188,7 @@ def test_a_directory_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.Mon
 
 @conversation
 async def test_a_login_is_answered_whatever_asking_raises(monkeypatch):
-    monkeypatch.setattr(authenticating, "question_of", lambda *_: len(0))
+    monkeypatch.setattr(authenticating, "ask_directory", lambda *_: len(0))
     answers = Answers()
     authenticator = Authenticator(answers.put)
     authenticator.check(7, DirectoryCheck(REQUEST, Hook(url="http://127.0.0.1/")))
