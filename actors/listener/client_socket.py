@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from actors.runtime.transport import Reading
+from actors.pausable import Pausable
 from cluster.client.tls import ALPN
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Bye
-
-if TYPE_CHECKING:
-    from actors.listener.clients import Clients
 
 READ_BYTES = 64 << 10
 """How much is read from a client at once: three thousand of the smallest frames, which take 2 ms to cut."""
@@ -24,7 +21,26 @@ LINGER_S = 5.0
 """How long a closed client may take to read what was written before the socket is cut."""
 
 
-class ClientSocket(Reading, asyncio.BufferedProtocol):
+class SocketOwner(Protocol):
+    """The callbacks through which a client socket reports its events."""
+
+    read_buffer: memoryview
+    """The receive buffer that all sockets share."""
+
+    def connected(self, client: ClientSocket) -> None:
+        """Register a new connection."""
+
+    def received(self, client: ClientSocket, data: bytes) -> None:
+        """Process bytes read from the client."""
+
+    def full(self, client: ClientSocket, full: bool) -> None:
+        """Report that the client's write buffer became full, or has drained."""
+
+    def closed(self, client: ClientSocket) -> None:
+        """Unregister a closed connection."""
+
+
+class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """One client's connection. All connections read into one buffer, as each read is handed on before the next.
 
     PROTOCOL:    what the client speaks, as ClientConnected has it.
@@ -36,8 +52,8 @@ class ClientSocket(Reading, asyncio.BufferedProtocol):
     ALPN: tuple[str | None, ...] = (None, ALPN)
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
 
-    def __init__(self, clients: Clients) -> None:
-        self._clients = clients
+    def __init__(self, owner: SocketOwner) -> None:
+        self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._linger: asyncio.TimerHandle | None = None
         self.number = 0
@@ -61,31 +77,31 @@ class ClientSocket(Reading, asyncio.BufferedProtocol):
         """Report that a client is connected."""
         self._transport = transport
         transport.set_write_buffer_limits(high=UNREAD_BYTES)
-        self._clients.connected(self)
+        self._owner.connected(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer that the next bytes are read into."""
         del sizehint
-        return self._clients.read_buffer
+        return self._owner.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         """Hand the bytes on, unless the connection is being closed."""
         if self._linger is None:
-            self._clients.received(self, bytes(self._clients.read_buffer[:nbytes]))
+            self._owner.received(self, bytes(self._owner.read_buffer[:nbytes]))
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report that the connection has ended."""
         if self._linger is not None:
             self._linger.cancel()
-        self._clients.closed(self)
+        self._owner.closed(self)
 
     def pause_writing(self) -> None:
         """Report that too much waits, as the client does not read."""
-        self._clients.full(self, True)
+        self._owner.full(self, True)
 
     def resume_writing(self) -> None:
         """Report that the client reads again."""
-        self._clients.full(self, False)
+        self._owner.full(self, False)
 
     def write(self, data: list[bytes]) -> None:
         """Write the pieces in order."""

@@ -7,11 +7,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from actors.listener.client_socket import ClientSocket
+from actors.listener.client_socket import ClientSocket, SocketOwner
 from cluster.loopback import is_loopback
 
 if TYPE_CHECKING:
-    from actors.listener.clients import Clients
     from actors.listener.web_socket import WebSocket
 
 GET = ord("G")
@@ -35,8 +34,8 @@ class MqttSocket(ClientSocket):
     ALPN = (None, "http/1.1")
     WITHOUT_TLS = b""
 
-    def __init__(self, clients: Clients, rules: WebRules) -> None:
-        super().__init__(clients)
+    def __init__(self, owner: SocketOwner, rules: WebRules) -> None:
+        super().__init__(owner)
         self._rules = rules
         self._web: WebSocket | None = None
         self._has_begun = False
@@ -45,23 +44,25 @@ class MqttSocket(ClientSocket):
         """Hand the bytes on, without the frames of WebSocket."""
         if not self._has_begun:
             self._has_begun = True
-            if self._clients.read_buffer[0] == GET:
+            if self._owner.read_buffer[0] == GET:
                 self._web = self._upgrade()
         if self._linger is not None:
             return
-        data = self._clients.read_buffer[:nbytes].tobytes()
+        data = self._owner.read_buffer[:nbytes].tobytes()
         if self._web is None:
-            self._clients.received(self, data)
+            self._owner.received(self, data)
         else:
             if data := self._web.received(data):
-                self._clients.received(self, data)
+                self._owner.received(self, data)
             self._answer()
 
     def _upgrade(self) -> WebSocket:
         from actors.listener.web_socket import WebSocket  # most connection points never need it, and it takes memory
 
         here = None if self._transport is None else self._transport.get_extra_info("sockname")
-        return WebSocket(self._rules, is_local=here is None or is_loopback(str(here[0])))
+        return WebSocket(
+            self._rules.origins, self._rules.message_bytes, is_local=here is None or is_loopback(str(here[0]))
+        )
 
     def _answer(self) -> None:
         """Write what belongs to WebSocket itself, and close when that is over."""

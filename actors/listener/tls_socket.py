@@ -70,7 +70,7 @@ class TlsSocket(asyncio.BufferedProtocol):
             return
         self._early += data
         if len(self._early) > HELLO_BYTES:
-            self.give_up(f"more than {HELLO_BYTES} bytes before the end of the handshake")
+            self.abort_handshake(f"more than {HELLO_BYTES} bytes before the end of the handshake")
         elif not self._is_shaking:
             self._step()
 
@@ -93,7 +93,7 @@ class TlsSocket(asyncio.BufferedProtocol):
 
     # The handshake -------------------------------------------------------------------------------------------------
 
-    def give_up(self, reason: str) -> None:
+    def abort_handshake(self, reason: str) -> None:
         """End the connection before its handshake is done."""
         self._reason = reason
         self._tcp.abort()
@@ -110,7 +110,7 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._is_shaking = True
         self._handshakes.step(self)
 
-    def shake(self, context: ssl.SSLContext) -> Exception | None:
+    def advance_handshake(self, context: ssl.SSLContext) -> Exception | None:
         """Take the next step of the handshake; return why it is not done, None if it is. Runs in the thread."""
         try:
             if self._tls is None:
@@ -120,7 +120,7 @@ class TlsSocket(asyncio.BufferedProtocol):
             return error
         return None
 
-    def shaken(self, error: Exception | None) -> None:
+    def handshake_advanced(self, error: Exception | None) -> None:
         """Go on after a step of the handshake. error: what `shake` has returned."""
         self._is_shaking = False
         if self._tcp.is_closing():

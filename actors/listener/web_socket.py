@@ -7,6 +7,7 @@ that page, where no password is asked for.
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from websockets.datastructures import MultipleValuesError
@@ -16,7 +17,6 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.typing import Subprotocol
 
-from actors.listener.mqtt_socket import WebRules
 from cluster.loopback import is_loopback
 
 PATH = "/mqtt"
@@ -33,8 +33,9 @@ class WebSocket:
     is_local: clients connect to loopback. is_over: nothing more is to be sent or received.
     """
 
-    def __init__(self, rules: WebRules, *, is_local: bool) -> None:
-        self._rules = rules
+    def __init__(self, origins: Sequence[str], message_bytes: int, *, is_local: bool) -> None:
+        self._origins = origins
+        self._message_bytes = message_bytes
         self._is_local = is_local
         self._frames = ServerProtocol(subprotocols=[Subprotocol("mqtt")], max_size=FIRST_BYTES, logger=log)
         self.is_over = False
@@ -56,7 +57,7 @@ class WebSocket:
     def send(self, data: bytes) -> None:
         """Send bytes as one binary message; nothing if the connection is not open."""
         if self._frames.state is State.OPEN:
-            self._frames.max_message_size = self._rules.message_bytes
+            self._frames.max_message_size = self._message_bytes
             self._frames.send_binary(data)
 
     def close(self) -> None:
@@ -87,7 +88,7 @@ class WebSocket:
 
         On loopback that host must be called so as well: any name can be made to lead there.
         """
-        if origin in self._rules.origins or "*" in self._rules.origins:
+        if origin in self._origins or "*" in self._origins:
             return True
         try:
             page, broker = urlsplit(origin).hostname, urlsplit(f"//{host}").hostname

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from actors.pausable import Pausable
 from cluster.errors import CodecError
 from cluster.messages import Peer
 from cluster.wire.codec import FrameReader, decode
@@ -98,23 +99,7 @@ def framed(body: bytes) -> bytes:
     return len(body).to_bytes(4, "little") + body
 
 
-class Reading:
-    """Pauses and resumes reading, for a protocol with a transport."""
-
-    _transport: asyncio.Transport | None
-
-    def pause(self) -> None:
-        """Read nothing more: the kernel's buffer fills, and the other end has to wait."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.pause_reading()
-
-    def resume(self) -> None:
-        """Read again."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.resume_reading()
-
-
-class LaneProtocol(Reading, asyncio.Protocol):
+class LaneProtocol(Pausable, asyncio.Protocol):
     """One TCP connection of a lane, either end.
 
     target:   for a dialler, whom it calls; None for a listener.

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from actors.supervision.succession import UNSUPPORTED
+from actors.storage.locks import UNSUPPORTED
 from cluster.clock import SteadyClock
 from cluster.config import Config
 from cluster.messages import (

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import msgspec
 
-from actors.supervision.succession import UNSUPPORTED
+from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError

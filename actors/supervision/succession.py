@@ -26,11 +26,11 @@ from collections.abc import Collection
 from enum import Enum
 from pathlib import Path
 
+from actors.storage.locks import UNSUPPORTED
+
 POLL_S = 0.025
 """A look costs 10 microseconds; a takeover takes ten times as long as this."""
 LOCK_FILE = "coordinator.lock"
-UNSUPPORTED = {errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL}
-"""What flock says on a file system without locks."""
 
 log = logging.getLogger("kittiwake")
 

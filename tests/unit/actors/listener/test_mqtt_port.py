@@ -137,7 +137,7 @@ def request(origin: str | None, host: str) -> bytes:
     ],
 )
 def test_pages_of_other_hosts_may_not_connect(origin: str | None, host: str, is_local: bool, status: int) -> None:
-    one = WebSocket(WebRules(["https://dashboard.example"], 1 << 20), is_local=is_local)
+    one = WebSocket(["https://dashboard.example"], 1 << 20, is_local=is_local)
     assert one.received(request(origin, host)) == b""
     assert one.to_send().startswith(f"HTTP/1.1 {status} ".encode())
     assert one.is_over == (status != 101)

@@ -150,7 +150,7 @@ async def test_handshakes_that_fail_disturb_nobody(authority: Authority, caplog:
         await serves(client, -1)
         shared = cluster.shells[Peer(CONNECTION_POINT, 0)].clients._handshakes
         assert shared is not None
-        assert not shared._underway
+        assert not shared._pending
         assert not shared._waiting
     lines = [record.message for record in caplog.records if "connection refused" in record.message]
     assert lines
@@ -170,7 +170,7 @@ async def test_who_says_nothing_is_given_up(authority: Authority, monkeypatch: p
 async def test_beyond_a_number_of_handshakes_the_oldest_is_given_up(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handshakes, "UNDERWAY", 3)
+    monkeypatch.setattr(handshakes, "MAX_PENDING", 3)
     async with serving(port_with(authority.certificate(LOOPBACK))) as cluster:
         silent = [socket.create_connection(address_of(cluster)) for _ in range(5)]
         await until_refused(cluster, 2)
@@ -375,14 +375,14 @@ async def test_who_spoke_last_is_served_first(authority: Authority) -> None:
         def __init__(self, number: int) -> None:
             self.number = number
 
-        def give_up(self, reason: str) -> None:
+        def abort_handshake(self, reason: str) -> None:
             raise AssertionError(reason)
 
-        def shake(self, context: ssl.SSLContext) -> None:
+        def advance_handshake(self, context: ssl.SSLContext) -> None:
             free.wait()
             order.append(self.number)
 
-        def shaken(self, error: Exception | None) -> None:
+        def handshake_advanced(self, error: Exception | None) -> None:
             shared.done(self)  # type: ignore[arg-type]
 
     clients: list[Any] = [Waiting(number) for number in range(6)]
@@ -395,7 +395,7 @@ async def test_who_spoke_last_is_served_first(authority: Authority) -> None:
         shared.step(client)
     shared.lost(clients[3], LOOPBACK, "left")
     free.set()
-    while shared._underway:
+    while shared._pending:
         await asyncio.sleep(0.001)
     assert order == [0, 5, 4, 2, 1]
     shared.close()

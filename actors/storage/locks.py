@@ -1,0 +1,6 @@
+"""Shared knowledge about file locks."""
+
+import errno
+
+UNSUPPORTED = {errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL}
+"""The errors that `flock` raises on a file system that does not support locks."""
