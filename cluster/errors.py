@@ -120,3 +120,11 @@ class SparkError(KittiwakeError):
     """Spark cannot start, or was asked for what the matched output cannot give; names the option or the cause."""
 
     code = "spark"
+
+
+def newer_format(found: int | str, supported: int) -> str:
+    """Return the error text for stored data whose format number is higher than this version supports."""
+    return (
+        f"format {found} was written by a newer Kittiwake, and this version reads formats up to {supported}; "
+        "upgrade Kittiwake, or restore a backup"
+    )

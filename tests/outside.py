@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 
 SHARED = Path(__file__).parents[2] / "shared"
+RELEASED = SHARED / "released"
+RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/open_data.py"))
+"""The commits of earlier releases. Each has a folder in RELEASED."""
 
 
 def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:

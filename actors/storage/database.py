@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.errors import KittiwakeError
+from cluster.errors import KittiwakeError, newer_format
 
 HEADER_BYTES = 100
 """Of an SQLite file."""
@@ -47,7 +47,7 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         database.execute("PRAGMA locking_mode = EXCLUSIVE")
         (version,) = database.execute("PRAGMA user_version").fetchone()
         if not 0 <= version <= file_format:
-            raise StoreError(f"{path}: format {version}, this is for {file_format}")
+            raise StoreError(f"{path}: {newer_format(version, file_format)}")
         database.executescript(script)
         database.execute(f"PRAGMA user_version = {file_format}")
         trouble = database.execute("PRAGMA quick_check(1)").fetchone()[0]

@@ -55,8 +55,8 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 
-FORMAT = 1
-"""Written as the file's user_version; files of another one are not read."""
+FORMAT = 2
+"""The file's user_version. Format 1 may lack tables, which opening creates, and trailing fields that have defaults."""
 TOOK_KEPT = 200_000
 """Publishers whose last sequence is kept; the ones not heard of for longest are forgotten at the next opening."""
 

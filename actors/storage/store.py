@@ -17,7 +17,11 @@ from cluster.coordinator.memory import CoordinatorMemory, Operation, decode_memo
 from cluster.coordinator.operations import HISTORY
 
 FORMAT = 2
-"""Written as the file's user_version. Format 1 has a single copy of the matchers, and is read as it is."""
+"""The file's user_version. Format 1 lacks the trailing fields of the state, which then take their defaults.
+
+This file is opened before any other. Raise its number together with that of any other stored format, so that an older
+version refuses the data directory before it changes anything.
+"""
 
 # With a write-ahead log, FULL syncs at each commit: what the coordinator has announced survives a power cut.
 _OPEN = """

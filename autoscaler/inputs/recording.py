@@ -17,7 +17,7 @@ of a slice's row:
     match_max_ms, match_mean_ms, subscriptions, connections, rss_bytes, partition, changes_per_s   as in `SliceSignals`
 
 The schema's metadata has `kittiwake.recording` (VERSION) and `kittiwake.delay_bounds_ms` (JSON). A reader refuses
-another version and other bounds, and passes over columns that it does not know. `actors/storage/recording.py` has
+a newer version and other bounds, and passes over columns that it does not know. `actors/storage/recording.py` has
 the files.
 """
 
@@ -40,9 +40,9 @@ from autoscaler.inputs.signals import (
     SliceSignals,
     Spread,
 )
-from cluster.errors import KittiwakeError
+from cluster.errors import KittiwakeError, newer_format
 
-VERSION: Final = "1"
+VERSION: Final = 2
 CLUSTER: Final = "cluster"
 
 SCHEMA: Final = pa.schema(
@@ -78,13 +78,13 @@ SCHEMA: Final = pa.schema(
         ("partition", pa.int32()),
         ("changes_per_s", pa.float64()),
     ],
-    metadata={"kittiwake.recording": VERSION, "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
+    metadata={"kittiwake.recording": str(VERSION), "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
 
 _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
 LATER: Final = ("cores", "partition", "changes_per_s", *(f"node_{name}" for name in _OF_NODE))
-"""Columns that some recordings of this version lack."""
+"""Columns that recordings of version 1 may lack."""
 
 _OF_SLICE: Final = (
     "useful_share",
@@ -148,8 +148,8 @@ def check_schema(schema: pa.Schema, name: str) -> None:
     version = metadata.get("kittiwake.recording")
     if version is None:
         raise RecordingError(f"{name} is no recording of signals: its schema has no `kittiwake.recording`")
-    if version != VERSION:
-        raise RecordingError(f"{name} is a recording of version {version}, this Kittiwake reads version {VERSION}")
+    if version not in map(str, range(1, VERSION + 1)):
+        raise RecordingError(f"{name}: {newer_format(version, VERSION)}")
     if metadata.get("kittiwake.delay_bounds_ms") != json.dumps(DELAY_BOUNDS_MS):
         raise RecordingError(f"{name} has histograms of other bounds than this Kittiwake's")
     for field in SCHEMA:

@@ -19,9 +19,13 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from cluster.errors import newer_format
 from cluster.output.disk import Disk
 from cluster.output.errors import OutputError
 
+FORMAT = 2
+"""The format of a slot's manifest, write-ahead files and segments, stored in each Checkpoint. Format 1 stores no
+number, and may lack `Segment.memory` and `Segment.step`."""
 FOLDER = "_kittiwake"
 LINES_MAX = 4096
 """Lines after which a new file is begun: a reader's first look stays within a few megabytes."""
@@ -87,6 +91,7 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     segments: list[Segment]
     lost: list[Lost] = []
     expired: int = 0
+    format: int = FORMAT
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field="kind"):
@@ -102,6 +107,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
     added: list[Segment] = []
     removed: list[str] = []
     lost: list[Lost] = []
+
+
+class _Versioned(msgspec.Struct):
+    """The one field of a manifest's first line that every format can read."""
+
+    format: int = 1
 
 
 Line = Checkpoint | Change
@@ -222,6 +233,8 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
                 expected=checksum,
                 found=said,
             )
+        if not manifest.lines and (found := msgspec.json.decode(body, type=_Versioned).format) > FORMAT:
+            raise OutputError(newer_format(found, FORMAT), file=file, expected=FORMAT, found=found)
         manifest.apply(_decoder.decode(body))
         manifest.chain = checksum
         position = stop + 1

@@ -14,14 +14,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
+FORMAT: Final = 1
+"""The file's user_version. A file without one (0) has the same tables."""
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
 """Pairs of station and quantity. Readings of further ones are left out."""
 
-_SCHEMA: Final = """
+_SCHEMA: Final = f"""
 pragma journal_mode = wal;
 begin;
 create table if not exists series (
@@ -31,6 +34,7 @@ create table if not exists hour (
     series int, time int, n int, low real, sum real, high real, primary key (series, time)) without rowid;
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 create table if not exists quantity (name text primary key);
+pragma user_version = {FORMAT};
 commit;
 """
 
@@ -76,6 +80,7 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
     """Create the file if it is missing. If a quantity is new to it, have the output read again from its beginning."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
+        _check_format(database, path)
         database.executescript(_SCHEMA)
         if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:
             database.execute("delete from upto")
@@ -89,7 +94,14 @@ def transaction(path: Path, *, writes: bool = False) -> Iterator[HistoryIndex]:
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
+        _check_format(database, path)
         yield HistoryIndex(database)
+
+
+def _check_format(database: sqlite3.Connection, path: Path) -> None:
+    (found,) = database.execute("pragma user_version").fetchone()
+    if found > FORMAT:
+        raise sqlite3.Error(f"{path}: {newer_format(found, FORMAT)}")
 
 
 class HistoryIndex:

@@ -165,7 +165,7 @@ def test_what_is_no_recording_is_named(tmp_path: Path) -> None:
     table = table_of(rows_of(1.0, some(random.Random(3))))
     assert "no recording of signals" in refused(table.replace_schema_metadata({}))
     metadata = dict(SCHEMA.metadata)
-    assert "of version 9" in refused(table.replace_schema_metadata({**metadata, b"kittiwake.recording": b"9"}))
+    assert "format 9 was" in refused(table.replace_schema_metadata({**metadata, b"kittiwake.recording": b"9"}))
     other = {**metadata, b"kittiwake.delay_bounds_ms": b"[1, 2]"}
     assert "histograms of other bounds" in refused(table.replace_schema_metadata(other))
     assert "no column useful_share" in refused(table.drop_columns(["useful_share"]))

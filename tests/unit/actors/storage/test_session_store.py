@@ -182,7 +182,7 @@ def test_another_format_is_refused(tmp_path: Path) -> None:
     database = sqlite3.connect(sessions_path(tmp_path, 3))
     database.execute("PRAGMA user_version = 99")
     database.close()
-    with pytest.raises(StoreError, match="format 99, this is for 1"):
+    with pytest.raises(StoreError, match="format 99 was written by a newer"):
         opened(tmp_path)
 
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from actors.storage.database import StoreError
-from actors.storage.store import CoordinatorStore, store_path
+from actors.storage.store import FORMAT, CoordinatorStore, store_path
 from cluster.coordinator.memory import CoordinatorMemory, Operation, encode_memory, encode_operation
 from cluster.coordinator.operations import HISTORY
 from cluster.errors import KittiwakeError
@@ -179,7 +179,7 @@ def test_a_file_of_the_format_without_copies_is_read_and_upgraded(tmp_path: Path
         memory, _ = store.read()
     assert (memory.epoch, memory.target.grid, memory.repair) == (7, [[0, 2]], None)
     with contextlib.closing(sqlite3.connect(path)) as database:
-        assert database.execute("PRAGMA user_version").fetchone() == (2,)
+        assert database.execute("PRAGMA user_version").fetchone() == (FORMAT,)
 
 
 def test_a_file_of_another_format_is_a_clear_error(tmp_path: Path) -> None:
@@ -188,7 +188,7 @@ def test_a_file_of_another_format_is_a_clear_error(tmp_path: Path) -> None:
     database = sqlite3.connect(path)
     database.execute("PRAGMA user_version = 99")
     database.close()
-    with pytest.raises(StoreError, match="format 99, this is for 2"):
+    with pytest.raises(StoreError, match="format 99 was written by a newer"):
         CoordinatorStore(path)
 
 

@@ -1,0 +1,133 @@
+"""Describes every stored format as text, so that a test can detect a change of schema.
+
+`recorded/NAME-NUMBER.txt` holds the description of each format. After you change what is stored:
+
+1. Raise the format's number, and keep the reader able to open all lower numbers.
+2. Raise the coordinator's number too. `coordinator.db` is opened first, so an older version refuses the data directory
+   before it changes any file.
+3. Run `python -m tests.formats.schemas` to record the new numbers. It never overwrites a file; if no release has
+   written the current number yet, keep the number and delete its file first.
+
+A description omits names that are not stored, such as class names and the field names of array-encoded structs. It
+cannot show a field that changed its meaning, or a type stored inside a `bytes` field unless `formats` lists that type.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec import inspect
+
+from actors.storage import session_store, store
+from actors.web.history import index
+from autoscaler.controller import Memory
+from autoscaler.inputs import recording
+from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.rules.folded_subscription import FoldStatus
+from cluster.coordinator.memory import CoordinatorMemory, Operation
+from cluster.folding import fold
+from cluster.language.normal import NormalForm
+from cluster.output import manifest, schema, write_ahead
+from cluster.users.document import UsersDocument
+
+RECORDED = Path(__file__).with_name("recorded")
+
+
+class Format(NamedTuple):
+    name: str
+    number: int
+    lines: list[str]
+
+    @property
+    def path(self):
+        return RECORDED / f"{self.name}-{self.number}.txt"
+
+    @property
+    def text(self):
+        return "\n".join(self.lines) + "\n"
+
+
+def create_databases(folder):
+    """Create an empty SQLite file of each kind; return the paths of the coordinator's, sessions' and history's."""
+    paths = store.store_path(folder), session_store.sessions_path(folder, 0), folder / "history.sqlite"
+    store.CoordinatorStore(paths[0]).close()
+    open_sessions(paths[1]).close()
+    index.prepare(paths[2], ["no2"])
+    return paths
+
+
+def open_sessions(path):
+    return session_store.SessionStore(path, session_store.DeadLetters(path.with_suffix(".jsonl"), 1000))
+
+
+def describe_tables(path):
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        rows = database.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL ORDER BY name")
+        return [" ".join(sql.split()).replace("( ", "(") for (sql,) in rows]
+
+
+def describe_columns(arrow_schema):
+    return [f"column {field.name}: {field.type}" for field in arrow_schema]
+
+
+def describe_types(**types):
+    return [f"{name}: {encoding_of(inspect.type_info(kind))}" for name, kind in types.items()]
+
+
+def encoding_of(info, parents=()):
+    """Return the shape in which msgspec encodes a type, with one field per line. `?` marks an optional field."""
+    if hasattr(info, "fields"):
+        if info.cls in parents:
+            return "recursive"
+        is_array = isinstance(info, inspect.NamedTupleType) or getattr(info, "array_like", False)
+        tag = getattr(info, "tag", None)
+        lines = [("array" if is_array else "object") + ("" if tag is None else f" tagged {tag}")]
+        for position, field in enumerate(info.fields):
+            key = f"{position if is_array else field.encode_name}{'' if field.required else '?'}"
+            lines.append(f"{key}: {encoding_of(field.type, (*parents, info.cls))}")
+        return "\n".join(lines).replace("\n", "\n  ")
+    if isinstance(info, inspect.Metadata):
+        return encoding_of(info.type, parents)
+    if isinstance(info, inspect.UnionType):
+        return " | ".join(sorted(encoding_of(one, parents) for one in info.types))
+    if isinstance(info, inspect.EnumType):
+        return f"one of {[member.value for member in info.cls]}"
+    if isinstance(info, inspect.LiteralType):
+        return f"one of {list(info.values)}"
+    if isinstance(info, inspect.CollectionType):
+        return f"list[{encoding_of(info.item_type, parents)}]"
+    if isinstance(info, inspect.TupleType):
+        return f"({', '.join(encoding_of(one, parents) for one in info.item_types)})"
+    if isinstance(info, inspect.DictType):
+        return f"map[{encoding_of(info.key_type, parents)}, {encoding_of(info.value_type, parents)}]"
+    return type(info).__name__.removesuffix("Type").lower()
+
+
+def formats():
+    """Return every stored format, as the current code writes it."""
+    with tempfile.TemporaryDirectory() as folder:
+        coordinator, sessions, history = map(describe_tables, create_databases(Path(folder)))
+    sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
+    output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
+    others = [
+        Format("sessions", session_store.FORMAT, sessions),
+        Format("rule-state", fold.FORMAT, describe_types(state=fold.FoldState, step=fold.RowStep)),
+        Format("output", manifest.FORMAT, output),
+        Format("history", index.FORMAT, history),
+        Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
+    ]
+    coordinator += describe_types(state=CoordinatorMemory, operation=Operation, users=UsersDocument, autoscaler=Memory)
+    coordinator += [f"{other.name}: format {other.number}" for other in others]
+    return [Format("coordinator", store.FORMAT, coordinator), *others]
+
+
+if __name__ == "__main__":
+    for one in formats():
+        if not one.path.exists():
+            one.path.write_text(one.text)
+            print(f"wrote {one.path}")

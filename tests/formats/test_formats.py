@@ -1,0 +1,133 @@
+"""A schema changes only with its format number. Older files are upgraded, and newer files are refused unchanged."""
+
+import contextlib
+import json
+import sqlite3
+import subprocess
+import sys
+import zlib
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from actors.storage import session_store, store
+from actors.storage.database import StoreError
+from actors.web.history import index
+from autoscaler.inputs import recording
+from cluster.output import manifest
+from cluster.output.errors import OutputError
+from tests.formats import schemas
+from tests.outside import RELEASED, RELEASES, needs_folder
+
+ROOT = Path(__file__).parents[2]
+
+
+def newer(number):
+    return f"format {number + 1} was written by a newer Kittiwake.* up to {number}.*upgrade"
+
+
+def test_no_schema_changes_without_a_new_number():
+    for one in schemas.formats():
+        assert one.path.exists(), f"{one.path.name} is missing: run `python -m tests.formats.schemas`"
+        assert one.text == one.path.read_text(), f"the format of {one.name} changed: see tests/formats/schemas.py"
+
+
+def test_a_description_shows_what_is_stored_and_nothing_else():
+    def described(*fields, name="A", **options):
+        return schemas.describe_types(it=list[msgspec.defstruct(name, fields, **options) | None])
+
+    array = described(("a", int), array_like=True)
+    assert array == described(("b", int), name="B", array_like=True)
+    assert array != described(("a", str), array_like=True)
+    assert array != described(("a", int), ("b", int, 0), array_like=True)
+    assert described(("a", int)) != described(("b", int))
+    assert described(("a", int), tag=True) != described(("a", int), name="B", tag=True)
+
+
+def user_version(path, new=None):
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        if new is not None:
+            database.execute(f"PRAGMA user_version = {new}")
+        return database.execute("PRAGMA user_version").fetchone()[0]
+
+
+@pytest.mark.parametrize(
+    ("kind", "number", "opens", "error"),
+    [
+        (0, store.FORMAT, lambda path: store.CoordinatorStore(path).close(), StoreError),
+        (1, session_store.FORMAT, lambda path: schemas.open_sessions(path).close(), StoreError),
+        (2, index.FORMAT, lambda path: index.prepare(path, ["o3"]), sqlite3.Error),
+    ],
+    ids=["coordinator", "sessions", "history"],
+)
+def test_an_older_database_is_upgraded_and_a_newer_one_is_refused(tmp_path, kind, number, opens, error):
+    path = schemas.create_databases(tmp_path)[kind]
+    user_version(path, number - 1)
+    opens(path)
+    assert user_version(path) == number
+    user_version(path, number + 1)
+    before = path.read_bytes()
+    with pytest.raises(error, match=f"{path.name}: {newer(number)}"):
+        opens(path)
+    assert path.read_bytes() == before
+
+
+def test_a_newer_history_is_not_read(tmp_path):
+    *_, path = schemas.create_databases(tmp_path)
+    user_version(path, index.FORMAT + 1)
+    with pytest.raises(sqlite3.Error, match=newer(index.FORMAT)), index.transaction(path):
+        pass
+
+
+def test_a_manifest_without_a_number_is_read_and_a_newer_one_is_refused():
+    def read(checkpoint):
+        body = json.dumps(checkpoint).encode()
+        return manifest.read_manifest(b"%08x %s\n" % (zlib.crc32(body), body), "manifest-1")[0]
+
+    checkpoint = msgspec.to_builtins(manifest.Manifest(next=7).checkpoint())
+    assert checkpoint.pop("format") == manifest.FORMAT
+    assert read(checkpoint).next == 7
+    with pytest.raises(OutputError, match=f"manifest-1: {newer(manifest.FORMAT)}"):
+        read({"format": manifest.FORMAT + 1, "kind": "unknown today"})
+
+
+def test_older_signals_are_read_and_newer_ones_are_refused():
+    def check(version):
+        metadata = recording.SCHEMA.metadata | {b"kittiwake.recording": str(version).encode()}
+        recording.check_schema(recording.SCHEMA.with_metadata(metadata), "signals")
+
+    check(1)
+    with pytest.raises(recording.RecordingError, match=f"signals: {newer(recording.VERSION)}"):
+        check(recording.VERSION + 1)
+
+
+OPEN_IN_A_RELEASE = """
+import sys
+from pathlib import Path
+from actors.database import StoreError
+from actors.session_store import SessionStore
+from actors import store
+CoordinatorStore = getattr(store, "CoordinatorStore", None) or store.Store
+for opens in (lambda: CoordinatorStore(Path(sys.argv[1])), lambda: SessionStore(Path(sys.argv[2]), None)):
+    try:
+        opens()
+    except StoreError as error:
+        print(error)
+"""
+
+
+@needs_folder(RELEASED, "the data and scripts of earlier releases")
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_released_version_refuses_current_files(tmp_path, release):
+    archive = subprocess.run(["git", "archive", release, "actors", "cluster"], cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"commit {release} is not in this checkout: clone the whole history")
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive.stdout, check=True)
+    paths = schemas.create_databases(tmp_path / "data")[:2]
+    before = [path.read_bytes() for path in paths]
+    done = subprocess.run(
+        [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths], cwd=tmp_path, capture_output=True, text=True, check=True
+    )
+    assert done.stdout.splitlines() == [f"{path}: format {user_version(path)}, this is for 1" for path in paths]
+    assert [path.read_bytes() for path in paths] == before
