@@ -142,11 +142,7 @@ def test_the_way_to_the_home_changes_with_the_cluster() -> None:
             await publish(one, *batch)
             await scaling
             while not found.issuperset(batch):
-                try:
-                    got = await phone.get(PublishPacket)
-                except AssertionError:  # a piece of what was said came too late: the client comes again
-                    phone = await Device().connect(one, "phone", **kept)
-                    continue
+                got = await phone.get(PublishPacket)
                 found.add(got.payload)
                 phone.send(PubackPacket(got.packet_id))
         assert found == expected
@@ -193,14 +189,11 @@ def test_a_connection_point_dies(crashed: int) -> None:
         await phone.get(PublishPacket)  # and it is not acknowledged
         crash(cluster, cluster._assembly.connection_points()[crashed])
         await phone.ended()
-        while True:
-            try:
-                phone = await Device().connect(other, "phone", **kept)
-            except (AssertionError, OSError):
-                continue  # the next incarnation is not there yet
-            if not phone.answer.reason:
-                break
-        assert phone.answer.session_present
+        async with asyncio.timeout(10):
+            while (status := await cluster.admin.status())["state"] != "serving" or not status["recoveries"]:
+                await asyncio.sleep(0.01)
+        phone = await Device().connect(other, "phone", **kept)
+        assert (phone.answer.reason, phone.answer.session_present) == (0, True)
         await publish(other, b"2")
         again, new = await phone.get(PublishPacket), await phone.get(PublishPacket)
         assert (again.payload, again.duplicate, new.payload, new.duplicate) == (b"1", True, b"2", False)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import sys
 
 import pytest
 from msgspec.structs import replace
@@ -107,20 +107,35 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
     assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 200
 
 
-def test_unsubscribing_from_many_topics_takes_linear_time() -> None:
+def lines_to_unsubscribe(count: int) -> int:
+    """Return how many lines of Python run for one UNSUBSCRIBE packet with this many topics."""
     connection = connected(ConnectPacket(version=5, client_id="a"))
     connection.told(welcome())
     connection.take()
-    texts = [f"air/{number}?x > 1" for number in range(4000)]
-    began_s = time.thread_time()
+    texts = [f"air/{number}?x > 1" for number in range(count)]
     connection.received(encode(SubscribePacket(1, tuple(map(TopicRequest, texts))), 5), 1)
     while asked := connection.take()[0]:
         for frame in asked:
             connection.told(frames.Done(frame.request))
-    subscribed_s = time.thread_time()
-    connection.received(encode(UnsubscribePacket(2, ("air/0", *texts, texts[1])), 5), 1)
-    assert time.thread_time() - subscribed_s < 3 * (subscribed_s - began_s)  # with room for the garbage collector
-    assert sum(isinstance(frame, frames.Unsubscribe) for frame in connection.take()[0]) == len(texts)
+    packet = encode(UnsubscribePacket(2, ("air/0", *texts, texts[1])), 5)
+    lines, tracer = 0, sys.gettrace()
+
+    def trace(*_):
+        nonlocal lines
+        lines += 1
+        return trace
+
+    sys.settrace(trace)
+    try:
+        connection.received(packet, 1)
+    finally:
+        sys.settrace(tracer)
+    assert sum(isinstance(frame, frames.Unsubscribe) for frame in connection.take()[0]) == count
+    return lines
+
+
+def test_unsubscribing_from_many_topics_takes_linear_work() -> None:
+    assert lines_to_unsubscribe(1000) < 2.1 * lines_to_unsubscribe(500)
 
 
 def test_a_will_has_no_topic_of_the_broker() -> None:

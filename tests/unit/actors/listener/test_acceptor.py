@@ -64,16 +64,21 @@ def test_the_port_is_taken_and_refuses_until_it_is_opened() -> None:
     run(work())
 
 
-def test_who_connects_during_a_rest_is_accepted_after_it() -> None:
+def test_who_connects_during_a_rest_is_accepted_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         async with acceptor() as (one, port):
+            now = 0.0
+            monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
             one.open()
             one.rest(0.2)
             one.rest(0.2)
-            loop = asyncio.get_running_loop()
-            begin = loop.time()
-            assert all(await asyncio.gather(*(greeted(port) for _ in range(20))))
-            assert loop.time() - begin >= 0.39, "the second rest is not after the first"
+            clients = [asyncio.create_task(greeted(port)) for _ in range(20)]
+            now = 0.39
+            for _ in range(100):
+                await asyncio.sleep(0)
+            assert not any(client.done() for client in clients), "the second pause must follow the first"
+            now = 0.41
+            assert all(await asyncio.gather(*clients))
 
     run(work())
 
