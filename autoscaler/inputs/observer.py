@@ -18,7 +18,7 @@ import msgspec
 
 from autoscaler.inputs.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
-from cluster.metrics.aggregates import TAKEN, backlogs, rate
+from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, rate
 from cluster.metrics.observed import Observed
 
 STALE = 3.0
@@ -173,7 +173,7 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
         slot=peer.slot,
         useful_share=None if useful is None else min(useful / 1e6, 1.0),
         match_ms=_spread(earlier, report) if peer.layer == MATCHER else None,
-        publications_per_s=rate((earlier, report), *TAKEN[peer.layer]),
+        publications_per_s=rate((earlier, report), *PROCESSED_COUNTERS[peer.layer]),
         notifications_per_s=None if notifications is None else rate((earlier, report), notifications),
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
         changes_per_s=rate((earlier, report), "changes") if peer.layer == MATCHER else None,
@@ -222,7 +222,7 @@ def _publications_each(layer: str, counters: Mapping[str, int]) -> float:
     """
     if layer == CONNECTION_POINT:
         return 1.0
-    publications = sum(counters.get(key, 0) for key in TAKEN[layer])
+    publications = sum(counters.get(key, 0) for key in PROCESSED_COUNTERS[layer])
     taken = counters.get("messages_taken", 0)
     return max(publications / taken, 1.0) if taken else 1.0
 

@@ -1,9 +1,9 @@
-"""The cluster's configuration: YAML -> checked, typed settings. In reading order:
+"""Load a cluster's YAML configuration into validated, typed settings.
 
-sections    every setting, with its default and meaning
-documents   any YAML file as typed settings, and its errors
-checks      settings that contradict each other
-loading     from a file to a Config
+sections    every setting, with its default and description
+documents   convert any YAML file to typed settings, with readable errors
+checks      find settings that contradict each other
+loading     load a file as a Config
 """
 
 from cluster.config.documents import CONFIG_BYTES, Places, read_lines, read_yaml, settings_from

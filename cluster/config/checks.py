@@ -1,4 +1,4 @@
-"""What is wrong with a configuration although each of its values has the right type and range."""
+"""Configuration checks that go beyond the type and range of single values."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cluster.loopback import is_loopback
 
 
 def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
-    """Yield the name of each configured condition that cannot run, and why."""
+    """Yield (name, reason) for each invalid condition in the configuration."""
     from cluster.conditions.chains import check_sources
 
     most = config.folding.conditions
@@ -32,9 +32,9 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
-    """Yield settings that contradict each other: the key to change, and why. guarded: as for `load_config`."""
+    """Yield (key to change, reason) for settings that contradict each other. See `load_config` for `guarded`."""
     if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
-        yield ("layers.matcher_copies", f"times layers.matchers it is more than {MAX_SLOTS} processes")
+        yield ("layers.matcher_copies", f"multiplied by layers.matchers, it gives more than {MAX_SLOTS} processes")
     port = config.client_port
     last = port.port + config.layers.connection_points - 1
     if port.port and last > 65535:
@@ -46,27 +46,27 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         accepted = "no-tls, or true for a port without users as well" if port.needs_users else "true"
         yield (
             "client_port.host",
-            f"{port.host} is open to others and there is no TLS: name a certificate in client_port.tls "
-            f'("kittiwake tls new HOST" makes one for a trial), or set client_port.insecure: {accepted}',
+            f"{port.host} is open to others and there is no TLS: set client_port.tls "
+            f'("kittiwake tls new HOST" creates a test certificate), or set client_port.insecure: {accepted}',
         )
     metrics = config.metrics
     if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
         yield (
             "metrics.host",
-            f"{metrics.host} is not loopback and anybody there can read the metrics; "
+            f"{metrics.host} is not loopback, so anyone on the network can read the metrics; "
             "set metrics.token_file, or metrics.insecure to true to accept that",
         )
     if guarded and not is_loopback(config.web.host) and config.web_tls is None and config.web.insecure is None:
         yield (
             "web.host",
-            f"{config.web.host} is open to others and there is no TLS: name a certificate in web.tls, "
-            "or set web.insecure: no-tls behind a proxy that has one",
+            f"{config.web.host} is open to others and there is no TLS: set web.tls, "
+            "or set web.insecure: no-tls behind a proxy that terminates TLS",
         )
     for proxy in config.web.proxies:
         try:
             ipaddress.ip_network(proxy, strict=False)
         except ValueError:
-            yield ("web.proxies", f"{proxy!r} is no IP address or network, such as 10.0.0.0/8")
+            yield ("web.proxies", f"{proxy!r} is not an IP address or network, such as 10.0.0.0/8")
     if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
     if config.durable.expires_s > config.durable.expires_s_max:

@@ -1,4 +1,4 @@
-"""Any YAML file as typed settings, with errors that name file, line and key."""
+"""Convert YAML files to typed settings, with errors that name the file, line and key."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from cluster.yaml_lines import Lines
 
 Places = tuple[str | int, ...]
-"""Where something stands in a document: ("limits", 3, "name")."""
+"""The path to a value in a YAML document, such as ("limits", 3, "name")."""
 
 CONFIG_BYTES = 1 << 20
 
@@ -26,9 +26,13 @@ T = TypeVar("T")
 
 
 def settings_from(document: Any, kind: type[T], source: str, lines: Lines | None = None, within: Places = ()) -> T:
-    """Return a parsed document as settings of any kind. Raises ConfigError, which names the key and the source.
+    """Convert a parsed YAML document to the settings class `kind`.
 
-    within: where the document stands in the one that `lines` are of.
+    Args:
+        within: The path of `document` inside the file that `lines` describes.
+
+    Raises:
+        ConfigError: The document is invalid. The message names the source and the key.
     """
     try:
         return msgspec.convert(document, kind) if lines is None else lines.convert(document, kind, within)
@@ -37,13 +41,13 @@ def settings_from(document: Any, kind: type[T], source: str, lines: Lines | None
 
 
 def read_yaml(path: str | Path) -> Any:
-    """Return what a YAML file of at most CONFIG_BYTES holds. Raises ConfigError, which names the file."""
+    """Parse a YAML file of at most CONFIG_BYTES. Raises ConfigError, which names the file."""
     return read_lines(path).value
 
 
 def read_lines(path: str | Path) -> Lines:
-    """Return what a YAML file holds, with its lines. Raises as `read_yaml`."""
-    from cluster.yaml_lines import Lines  # yaml is no dependency of client machines
+    """Parse a YAML file like `read_yaml`, but keep the line number of each value."""
+    from cluster.yaml_lines import Lines  # PyYAML need not be installed on clients
 
     try:
         text = Path(path).read_bytes()
@@ -53,7 +57,7 @@ def read_lines(path: str | Path) -> Lines:
 
 
 def _readable(error: msgspec.ValidationError, kind: type, source: str, lines: Lines | None, within: Places) -> str:
-    """Return a message of msgspec, which ends in the key as `$.flow.queue_bytes`, with the line and the key first."""
+    """Reformat a msgspec validation error as `file:line: key: problem`, suggesting a fix for a misspelt key."""
     text, _, place = str(error).partition(" - at `")
     key = place.rstrip("`").removeprefix("$").lstrip(".")
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", text)
@@ -68,7 +72,7 @@ def _readable(error: msgspec.ValidationError, kind: type, source: str, lines: Li
 
 
 def _keys(kind: type, path: Places) -> tuple[str, ...]:
-    """Return the keys that are allowed in the section at this path; none for something in a list."""
+    """Return the keys allowed in the section at `path`, or () if the path leads into a list."""
     for part in path:
         hint = get_type_hints(kind).get(str(part)) if issubclass(kind, Settings) else None
         below = [one for one in (hint, *get_args(hint)) if isinstance(one, type) and issubclass(one, Settings)]
@@ -79,7 +83,7 @@ def _keys(kind: type, path: Places) -> tuple[str, ...]:
 
 
 def path_of(key: str) -> Places:
-    """Return `limits[3].name` as ("limits", 3, "name")."""
+    """Split a key such as `limits[3].name` into ("limits", 3, "name")."""
     return tuple(int(part[1:-1]) if part.startswith("[") else part for part in re.findall(r"\[\d+\]|[^.\[\]]+", key))
 
 

@@ -1,4 +1,4 @@
-"""From a cluster's configuration file to a checked Config, with its paths resolved."""
+"""Load and validate a cluster's configuration file, and resolve its relative paths."""
 
 from __future__ import annotations
 
@@ -28,16 +28,20 @@ OTHER_KINDS = {
     "roles": "a file with users, which a configuration names as `users: FILE`",
     "scrape_configs": "a configuration of Prometheus",
 }
-"""Keys at the top of other YAML files, which people may name by mistake, and what such a file is."""
+"""Top-level keys that identify other kinds of YAML file, which users may pass as the configuration by mistake."""
 
 
 def config_from(
     document: Any, source: str = "the configuration", lines: Lines | None = None, *, guarded: bool = True
 ) -> Config:
-    """Return the settings that a parsed document holds. Raises ConfigError, which names the key and the source.
+    """Validate a parsed YAML document and return it as a Config.
 
-    lines:   of the document, for the line of what is wrong.
-    guarded: as for `load_config`.
+    Args:
+        lines: The document's line numbers, for error messages.
+        guarded: See `load_config`.
+
+    Raises:
+        ConfigError: The document is invalid. The message names the source and the key.
     """
     other = _other_kind(document)
     if other is not None:
@@ -45,7 +49,7 @@ def config_from(
         raise ConfigError(f"{place_of(source, lines, (key,))}{key}: {text}")
     conditions = document.get("conditions") if isinstance(document, dict) else None
     for name, given in conditions.items() if isinstance(conditions, dict) else ():
-        if not isinstance(given, str):  # one by one, as msgspec does not say under which key of a dict a mistake is
+        if not isinstance(given, str):  # validated separately, because msgspec's errors omit dict keys
             settings_from(given, ChainedCondition, source, lines, ("conditions", name))
     config = settings_from({} if document is None else document, Config, source, lines)
     found = [
@@ -61,12 +65,17 @@ def config_from(
 
 
 def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
-    """Read a YAML file; None gives configs/local.yaml: one slice a layer on this machine. Raises ConfigError.
+    """Load a configuration file.
 
-    A relative path in it counts from the file's folder, except `output.path`, which counts from the data directory. A
-    data directory or token file that exists only below the working directory is used from there.
+    Relative paths are resolved against the file's directory, except `output.path`, which is relative to the data
+    directory. A data directory or token file that exists only under the working directory is used from there.
 
-    guarded: False reads as well what must not start yet, as others could connect without TLS.
+    Args:
+        path: The YAML file. None gives the settings of configs/local.yaml: one local slice per layer.
+        guarded: Whether to reject a configuration that exposes a port to other hosts without TLS.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid.
     """
     if path is None:
         return Config(output=LOCAL_OUTPUT)
@@ -107,10 +116,10 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
 
 
 def kept_directory(path: str | Path) -> Path | None:
-    """Return a cluster's data directory that lies below the working directory; None if there is none.
+    """Return the data directory if it already exists relative to the working directory, otherwise None.
 
-    Some versions counted a relative `data_directory` from the working directory. A cluster that has its data there goes
-    on with them; for any other the path counts from the configuration's folder.
+    Earlier releases resolved a relative `data_directory` against the working directory instead of the configuration's
+    directory. A cluster that has its data there keeps using it.
     """
     document = read_yaml(path)
     given = document.get("data_directory") if isinstance(document, dict) else None
@@ -122,7 +131,7 @@ def kept_directory(path: str | Path) -> Path | None:
 
 
 def _other_kind(document: Any) -> tuple[str, str] | None:
-    """Return the key that shows that a document is no cluster's configuration, and what it is; else None."""
+    """If the document is another kind of YAML file, return the key that identifies it and an error message."""
     if isinstance(document, dict):
         for key, what in OTHER_KINDS.items():
             if key in document:

@@ -1,10 +1,10 @@
 """The sections of a cluster's configuration, as typed settings.
 
-Every key is optional and has the default shown here; an unknown key, a wrong type or a value out of range is a
-ConfigError that names the key. `configs/local.yaml` and `configs/cluster.yaml` are the two to start from.
+Every key is optional and has the default shown here. An unknown key, a wrong type or a value out of range raises a
+ConfigError that names the key. `configs/local.yaml` and `configs/cluster.yaml` are examples.
 
-The docstring of a section says what it is about, then `key: meaning` for each key. `kittiwake config show settings` and
-the table in `configs/README.md` are made from it, so it speaks of the YAML file: null stands for None.
+A section's docstring has a summary followed by one `key: description` entry per key. `kittiwake config show settings`
+and docs/reference/configuration.md are generated from these docstrings, so they use YAML terms (null, not None).
 """
 
 from __future__ import annotations
@@ -22,42 +22,42 @@ if TYPE_CHECKING:
     from cluster.messages import Definition
 
 MAX_SLOTS = 2047
-"""The most slices that a layer can have."""
+"""Maximum number of slices in one layer."""
 MAX_COPIES = 64
-"""The most copies of the matchers. Each adds 8 kB to a view, and gets every change of a subscription."""
+"""Maximum number of copies of the matcher layer. Each adds 8 kB to a view and receives every subscription change."""
 
 Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 
 Strategy = Literal["waves", "all_at_once", "stop_swap"]
-"""How key groups get new owners. `stop_swap` is the protocol of the E-SilboPS paper, there for comparison."""
+"""How key groups move between matchers. `stop_swap` is the E-SilboPS paper's protocol, kept for comparison."""
 STRATEGIES: tuple[str, ...] = get_args(Strategy)
 OFFERED_STRATEGIES = ("waves", "all_at_once")
 STOP_SWAP_STOPS = (
-    "stop_swap holds changes of subscriptions back during each view change, and publications from the switch to its end"
+    "stop_swap pauses subscription changes during each view change, and publications from the switch until its end"
 )
-"""Told to whoever uses it."""
+"""The warning shown when the `stop_swap` strategy is selected."""
 
 DATA_FILE = "coordinator.db"
-"""A file that is in the data directory of every cluster."""
+"""A file present in every data directory, used to recognise one."""
 USERS_FILE = "users.yaml"
-"""The file with the users, in the data directory, unless the configuration names another one."""
+"""Default name of the users file in the data directory."""
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The base of all sections. Refuses keys that it does not know, so that a misspelt one is noticed."""
+    """Base class of all configuration sections. Rejects unknown keys, so that misspellings are reported."""
 
 
 class Layers(Settings, frozen=True):
-    """How many slices each layer starts with; a scaling policy keeps them within its own limits.
+    """The initial number of slices (processes) in each layer. A scaling policy keeps them within its own limits.
 
     connection_points: Slices that clients connect to.
-    access_points: Slices that spread subscriptions and publications over the matchers.
-    matchers: Slices that share the subscriptions and search them for each publication: the partitions.
-    exit_points: Slices that put the matchers' answers together and write the output.
-    matcher_copies: Complete sets of matchers, which share the publications and stand in for each other. There are
-        `matchers` times `matcher_copies` matcher processes.
+    access_points: Slices that route subscriptions and publications to the matchers.
+    matchers: Slices that each hold one partition of the subscriptions and match every publication against it.
+    exit_points: Slices that merge the matchers' results and write the matched output.
+    matcher_copies: Complete replicas of the matcher layer, which share the publication load and provide failover. The
+    cluster runs `matchers` times `matcher_copies` matcher processes.
     """
 
     connection_points: Count = 1
@@ -68,17 +68,17 @@ class Layers(Settings, frozen=True):
 
     @property
     def slices(self) -> int:
-        """The number of slices in all layers together."""
+        """The total number of slices in all layers."""
         return self.connection_points + self.access_points + self.matchers * self.matcher_copies + self.exit_points
 
 
 class TlsFiles(Settings, frozen=True):
-    """The PEM files with which connection points speak TLS. Each reads them on the machine where it runs, and again
-    within a minute when they have changed.
+    """PEM files for TLS. Each connection point reads them on its own machine, and reloads them within a minute of a
+    change.
 
-    certificate: Of the connection points, followed by those of the authorities between it and the root.
-    key: Of the certificate; mode 0600.
-    client_ca: Certificates of authorities; a client with a certificate of theirs may log in without a password.
+    certificate: The server certificate, followed by any intermediate certificates.
+    key: The certificate's private key. The file must have mode 0600.
+    client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
     """
 
     certificate: str
@@ -87,16 +87,16 @@ class TlsFiles(Settings, frozen=True):
 
 
 class ClientPort(Settings, frozen=True):
-    """Where clients connect.
+    """The port for SDK clients.
 
-    host: The address that connection points listen on. Other than loopback needs `users` and `tls`, or `insecure`.
-    port: Connection point k listens on port + k; 0 takes any free port.
-    tls: `{certificate: FILE, key: FILE}` has clients connect by TLS. With `client_ca: FILE` as well, those with a
-        certificate of these authorities may log in by it. Paths count from the configuration's folder. Each machine
-        where a connection point runs has to have the files; new ones take effect within a minute. `kittiwake tls new`
-        makes such files for a trial.
-    insecure: Allows a host that is not loopback without users (`no-users`), without TLS (`no-tls`, for a proxy in front
-        that has it), or without both (true).
+    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
+    `insecure`.
+    port: Connection point k listens on port + k. 0 picks any free port.
+    tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
+    issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
+    connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
+    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
+    terminates TLS), or without both (true).
     """
 
     host: str = "127.0.0.1"
@@ -106,21 +106,21 @@ class ClientPort(Settings, frozen=True):
 
     @property
     def needs_users(self) -> bool:
-        """Whether a cluster without users must not start with this port."""
+        """Whether these port settings require the cluster to have users before it may start."""
         return not is_loopback(self.host) and self.insecure not in (True, "no-users")
 
     @property
     def needs_tls(self) -> bool:
-        """Whether a cluster must not start with this port, as it has no TLS."""
+        """Whether the port would be exposed to other hosts without TLS, which prevents the cluster from starting."""
         return self.tls is None and not is_loopback(self.host) and self.insecure not in (True, "no-tls")
 
 
 class MqttPayload(Settings, frozen=True):
-    """What the payloads of some MQTT topics mean (`cluster/mqtt/payloads.py`).
+    """How to convert the payloads of some MQTT topics to attributes (see `cluster/mqtt/payloads.py`).
 
-    topic: Which topics: a filter of MQTT, in which a level `{name}` becomes an attribute.
-    root: The part of a JSON payload that has the readings, with dots.
-    value: What a payload of one value is called; `{name}` is the level of that name.
+    topic: An MQTT topic filter. A level written as `{name}` becomes an attribute.
+    root: The dotted path to the part of a JSON payload that contains the readings.
+    value: The attribute name for a payload that is a single value. `{name}` is replaced by that topic level.
     """
 
     topic: str
@@ -129,22 +129,24 @@ class MqttPayload(Settings, frozen=True):
 
 
 class MqttSettings(Settings, frozen=True):
-    """Where MQTT clients connect, also by WebSocket at `/mqtt`, and how what they send is understood. The host and TLS
-    are those of `client_port`.
+    """The MQTT port, which also serves WebSocket clients at `/mqtt`, and how payloads are decoded. It uses the host and
+    TLS settings of `client_port`.
 
-    enabled: false opens no port.
-    port: Connection point k listens on port + k; 0 takes any free port. null takes 1883, or any free port where that is
-        taken, if `client_port.host` is loopback, and opens none on another host.
-    origins: Web pages that may connect, such as `https://dashboard.example`; `*` allows all. Those of the broker's own
-        host may always.
-    where: The first level of a topic that announces a content filter, as in `where/no2 > 40/air/#`; empty for none.
-    payloads: What payloads mean: a list of `{topic: "v3/{app}/devices/{device}/up", root:
-        uplink_message.decoded_payload, value: "{device}"}`; the first whose `topic` matches counts. Without one a JSON
-        object gives its values, nested ones with dots, and a single value is `value`.
-    separate_copies: Client ids, with `*` for any text, that get a message for each matching subscription that has an
-        identifier. Node-RED drops a message with several identifiers.
-    keep_alive_s_max: Clients of MQTT 5 that ask for a longer keep-alive, or for none, get this one; null allows any.
-    sys_interval_s: How often the figures below `$SYS/broker/` are renewed.
+    enabled: false disables the MQTT port.
+    port: Connection point k listens on port + k. 0 picks any free port. With null, a loopback `client_port.host` uses
+    1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
+    origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
+    from the broker's own host are always allowed.
+    where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
+    disables content filters.
+    payloads: Payload mappings, each like `{topic: "v3/{app}/devices/{device}/up", root: uplink_message.decoded_payload,
+    value: "{device}"}`. The first whose `topic` matches applies. By default, the fields of a JSON object become
+    attributes (nested ones with dotted names), and a single value becomes `value`.
+    separate_copies: Client id patterns (`*` is a wildcard) of clients that receive a separate message for each matching
+    subscription that has an identifier. Node-RED needs this, because it drops messages with several identifiers.
+    keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
+    null allows any.
+    sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
     """
 
     enabled: bool = True
@@ -158,17 +160,17 @@ class MqttSettings(Settings, frozen=True):
 
 
 class RaySettings(Settings, frozen=True):
-    """The processes, which Ray starts.
+    """How Ray starts and places the cluster's processes.
 
-    address: Of a running Ray cluster, or `auto`; null starts Ray on this machine for as long as the command runs.
-    cpus_per_role: Cores that each process reserves in a running Ray cluster. Decides where it is placed, not how fast
-        it is.
-    placement: `spread` distributes a layer over the machines, `pack` keeps it together.
-    lane_host: The address on which slices listen for each other; null takes loopback with Ray on this machine, else the
-        address of each one's machine.
-    spares: Idle processes that replace one that dies, or join when a layer grows, some seconds sooner; about 150 MB
-        each. With one or more, a second coordinator stands by too.
-    start_timeout_s: The start is given up when it has made no progress for so long.
+    address: The address of a running Ray cluster, or `auto`. null starts a local Ray instance that lasts as long as the
+    command.
+    cpus_per_role: CPU cores that each process reserves in an existing Ray cluster. This affects placement, not speed.
+    placement: `spread` distributes a layer across machines, and `pack` keeps it together.
+    lane_host: The address that slices listen on for connections from other slices. null uses loopback with a local Ray
+    instance, otherwise each machine's own address.
+    spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
+    one, a standby coordinator runs too.
+    start_timeout_s: Startup fails if it makes no progress for this long.
     """
 
     address: str | None = None
@@ -180,23 +182,23 @@ class RaySettings(Settings, frozen=True):
 
 
 class ClientLimits(Settings, frozen=True):
-    """What a client may send. Beyond a limit of a connection it is closed with the reason; beyond one of a request or a
-    publication, that one is refused.
+    """Limits on client input. Exceeding a connection limit closes the connection with a reason. Exceeding a request or
+    publication limit rejects only that request or publication.
 
-    connections: Open connections of one connection point; fewer if the hard limit of open files (`ulimit -Hn`) is
-        lower.
-    waiting_clients: Connections that have not logged in; one more closes the oldest.
-    failures_per_second: Connections a second that may end without a login or break the protocol; after more, new
-        connections wait.
-    first_frame_bytes: Size of the frame with the login.
-    login_ms: Time to log in.
-    frame_bytes: Size of a frame after the login.
-    partial_frame_ms: Time to send the rest of a frame.
-    publications_per_frame: Publications in one frame.
-    attributes: Attributes of a publication.
-    name_bytes: Length of an attribute's name.
-    string_bytes: Length of a text value.
-    subscriptions: Open subscriptions of one client.
+    connections: Maximum open connections per connection point. The hard limit on open files (`ulimit -Hn`) can lower
+    it.
+    waiting_clients: Maximum connections that have not logged in yet. One more closes the oldest.
+    failures_per_second: Connections per second that may end without a login or violate the protocol. Above this rate,
+    new connections are delayed.
+    first_frame_bytes: Maximum size of the login frame.
+    login_ms: Time allowed for logging in.
+    frame_bytes: Maximum size of a frame after the login.
+    partial_frame_ms: Time allowed for completing a partly sent frame.
+    publications_per_frame: Maximum publications in one frame.
+    attributes: Maximum attributes per publication.
+    name_bytes: Maximum length of an attribute name.
+    string_bytes: Maximum length of a string value.
+    subscriptions: Maximum open subscriptions per client.
     """
 
     connections: Positive = 50_000
@@ -214,14 +216,14 @@ class ClientLimits(Settings, frozen=True):
 
 
 class FilterSettings(Settings, frozen=True):
-    """How large a filter may be; a subscription with a larger one is refused.
+    """Limits on the size of a filter. A subscription that exceeds one is refused.
 
-    predicates: Comparisons in a filter.
-    depth: How deep `not` and parentheses may nest.
-    text_bytes: Length of a filter's text.
-    list_values: Values in the list of one `in`.
-    conjunctions: Conjunctions in a filter's normal form, which is what matchers search.
-    normal_bytes: Size of a filter's normal form.
+    predicates: Maximum comparisons in a filter.
+    depth: Maximum nesting depth of `not` and parentheses.
+    text_bytes: Maximum length of a filter's text.
+    list_values: Maximum values in one `in` list.
+    conjunctions: Maximum conjunctions in a filter's disjunctive normal form, which the matchers index.
+    normal_bytes: Maximum size of a filter's normal form.
     """
 
     predicates: Positive = DEFAULT_LIMITS.predicates
@@ -233,25 +235,24 @@ class FilterSettings(Settings, frozen=True):
 
 
 class Flow(Settings, frozen=True):
-    """How much may be underway or wait for each client.
+    """Flow control: how much data may be in flight or queued for each client.
 
-    publish_window: Publications that a client may have sent without an acknowledgement.
-    publish_window_bytes: Bytes of these publications.
-    publish_pool_bytes: Bytes of such publications that a connection point takes from all its clients; the more clients
-        publish, the less each may send.
-    publish_floor_bytes: Bytes that each client may send, however many publish.
-    receive_window: Notifications that may be on their way to a client, sent and not consumed; a client may ask for
-        fewer.
-    flight_bytes: Bytes of notifications on their way to a client.
-    queue_messages: Notifications that wait in a client's queue; when it is full, the policy of the subscription decides
-        what happens.
-    queue_bytes: Bytes of notifications that wait in a client's queue.
-    stall_ms: A client whose policy is `block` is disconnected when it has consumed nothing for so long and publishers
-        wait for it.
-    batch_publications: Publications that an access point sends to the matchers at once, at most.
-    gather_ms: While more than 300 single small messages a second come from many clients, each waits up to so long for
-        others, which saves most of the processor time. 0: none waits.
-    publish_first_window: Publications that a new SDK connection may send at once; 8 more with each one accepted.
+    publish_window: Maximum unacknowledged publications per client.
+    publish_window_bytes: Maximum bytes of unacknowledged publications per client.
+    publish_pool_bytes: Maximum bytes of unacknowledged publications per connection point. The more clients publish, the
+    smaller each one's window.
+    publish_floor_bytes: Minimum window in bytes for each client, however many clients publish.
+    receive_window: Maximum notifications sent to a client and not yet consumed. A client may request fewer.
+    flight_bytes: Maximum bytes of notifications in flight to a client.
+    queue_messages: Maximum notifications in a client's queue. When the queue is full, the subscription's policy
+    applies.
+    queue_bytes: Maximum bytes of notifications in a client's queue.
+    stall_ms: A client with the `block` policy is disconnected if it blocks publishers and consumes nothing for this
+    long.
+    batch_publications: Maximum publications per batch from an access point to the matchers.
+    gather_ms: Maximum time that a message is delayed for batching while many clients send more than 300 small single
+    messages per second in total. Batching saves most of their CPU cost. 0 disables it.
+    publish_first_window: Initial publish window of an SDK connection. It grows by 8 with each accepted publication.
     """
 
     publish_window: Positive = 8192
@@ -269,21 +270,23 @@ class Flow(Settings, frozen=True):
 
 
 class Durable(Settings, frozen=True):
-    """Durable sessions, each with a file in the data directory. The limits are for one connection point.
+    """Durable sessions, which are stored in the data directory. Limits apply per connection point.
 
-    sessions: Durable sessions; a login for one more is refused.
-    queue_messages: Notifications kept for one session; one more removes the oldest that is not being delivered, which
-        counts as dropped for `quota`.
-    queue_bytes: Bytes of notifications kept for one session.
-    total_bytes: Bytes kept for all sessions; beyond it a session that gets a notification loses its oldest.
-    expires_s: How long a session is kept without a connection, if the client does not say.
-    expires_s_max: The longest such time that a client may ask for.
-    max_deliver: How often a program may see a notification without acknowledging it, unless the client sets its own
-        limit; then the notification goes to the dead-letter file.
-    unsettled_ranges: Gaps in a client's acknowledgements; with so many, it gets nothing new before one is closed.
-    publisher_away_s: How long a session that has moved, or was recovered, recognises what it had from a publisher
-        before. A publisher that is cut off for longer and then repeats publications may be heard twice, or not at all.
-    dead_letter_bytes: Size of the dead-letter file; a full one is renamed to `.1` and a new one begun.
+    sessions: Maximum durable sessions. A login that would create another is refused.
+    queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight, which is
+    counted as dropped with the reason `quota`.
+    queue_bytes: Maximum bytes of notifications stored per session.
+    total_bytes: Maximum bytes stored for all sessions. Above it, a session that receives a notification drops its
+    oldest.
+    expires_s: How long a disconnected session is kept, unless the client sets its own expiry.
+    expires_s_max: The longest expiry that a client may request.
+    max_deliver: How many times an application may receive a notification without acknowledging it before it goes to the
+    dead-letter file. A client can set its own limit.
+    unsettled_ranges: Maximum gaps in a client's acknowledgements. At the limit, new deliveries pause until a gap
+    closes.
+    publisher_away_s: How long a migrated or recovered session keeps its deduplication state for a publisher. If a
+    publisher is disconnected for longer and then retransmits, those publications may be duplicated or lost.
+    dead_letter_bytes: Maximum size of the dead-letter file. A full file is rotated to `.1`.
     """
 
     sessions: Annotated[int, Meta(ge=0)] = 1000
@@ -299,20 +302,20 @@ class Durable(Settings, frozen=True):
 
 
 class FoldingSettings(Settings, frozen=True):
-    """What subscriptions with a rule behind `then` may remember. At a limit of keys or bytes no new key is taken, which
-    the subscription is told once; known keys stay exact.
+    """Limits on the state of rules (the part of a subscription after `then`). At a key or byte limit, new keys are
+    ignored and the subscription is notified once. Results for existing keys stay exact.
 
-    keys: Keys of one subscription, such as stations.
-    client_keys: Keys of all subscriptions of one client.
-    client_bytes: Memory for them, about.
-    bytes: Memory for those of all clients of a connection point.
-    parts: Readings that compete for a place in a `top`, or values in one window; beyond it the subscription ends, as
-        what it tells would be wrong. `every` gives what it holds early.
-    forget_s: A key of which nothing has come for so long is forgotten.
-    grace_ms: What is due by the clock is told so much later, so that readings that are underway still count; null takes
-        2 seconds, or 0.5 more than `timing.role_lost_ms` if that is longer.
-    conditions: Defined conditions and shared rules of the whole cluster; each is a durable session.
-    shared_lease_s: A shared rule ends about so long after its last subscription.
+    keys: Maximum keys, such as stations, per subscription.
+    client_keys: Maximum keys across all subscriptions of one client.
+    client_bytes: Approximate memory limit for the rule state of one client.
+    bytes: Memory limit for the rule state of one connection point.
+    parts: Maximum candidate readings in a `top`, or values in one window. Above it the subscription ends, because its
+    results would be wrong. `every` emits its buffered readings early instead.
+    forget_s: A key's state is deleted after this long without a reading.
+    grace_ms: Time-triggered results are delayed by this much, so that readings still in flight are included. null means
+    2 seconds, or `timing.role_lost_ms` plus 0.5 seconds if that is longer.
+    conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.
+    shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     """
 
     keys: Positive = 10_000
@@ -327,10 +330,10 @@ class FoldingSettings(Settings, frozen=True):
 
 
 class ChainedCondition(Settings, frozen=True):
-    """A condition that takes the results of others.
+    """A condition whose input is the results of other conditions.
 
-    filter: The filter, with a rule behind `then`.
-    of: The names of the others.
+    filter: The filter, followed by `then` and a rule.
+    of: The names of the input conditions.
     """
 
     filter: str
@@ -338,12 +341,12 @@ class ChainedCondition(Settings, frozen=True):
 
 
 class ValidSettings(Settings, frozen=True):
-    """Publications with `valid_for`, which later subscribers get too. Beyond a limit they are delivered as any other,
-    but not kept.
+    """Limits on valid publications (those with `valid_for`), which are retained for later subscribers. Above a limit,
+    they are still delivered but not retained.
 
-    publications: Publications that one connection point keeps.
-    bytes: Memory for them: payloads and about 400 bytes each.
-    for_s_max: The longest `valid_for`, apart from `until unpublished`.
+    publications: Maximum retained publications per connection point.
+    bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.
+    for_s_max: The longest allowed `valid_for`, apart from `until unpublished`.
     """
 
     publications: Positive = 100_000
@@ -352,11 +355,12 @@ class ValidSettings(Settings, frozen=True):
 
 
 class Timing(Settings, frozen=True):
-    """When a silent peer counts as gone.
+    """Heartbeats and failure detection.
 
-    client_heartbeat_ms: Time between the pings to a client; one that is silent for three of them is disconnected.
-    role_heartbeat_ms: Time between the reports of a process to the coordinator.
-    role_lost_ms: A process that has not reported for so long is replaced.
+    client_heartbeat_ms: Interval between pings to a client. A client that is silent for three intervals is
+    disconnected.
+    role_heartbeat_ms: Interval between a process's heartbeats to the coordinator.
+    role_lost_ms: A process that sends no heartbeat for this long is replaced.
     """
 
     client_heartbeat_ms: Positive = 10_000
@@ -365,17 +369,20 @@ class Timing(Settings, frozen=True):
 
 
 class Transitions(Settings, frozen=True):
-    """How layers change their size while the cluster serves.
+    """How layers are resized while the cluster is running.
 
-    strategy: `waves` moves some subscriptions at a time, `all_at_once` all of them together.
-    wave_groups: Key groups (of 4096) that one wave moves at most, unless it only fills a new copy of the matchers.
-    wave_bytes: Bytes of filters that one wave moves at most.
-    slow_switch_ms: When a wave takes longer than this to take effect, queues are long: the next one waits, and is half
-        as large.
-    start_timeout_ms: Time for a new process to join; it begins anew as long as the process makes progress with loading.
-    prepare_timeout_ms: Time for the preparation of a change; then it is given up, and all stays as it was.
-    move_clients_ms: When a connection point is to leave and none of its clients has moved for so long, the rest is
-        disconnected.
+    strategy: `waves` migrates subscriptions in several small steps, and `all_at_once` in one.
+    wave_groups: Maximum key groups (out of 4096) moved per wave. It does not limit a wave that only fills a new copy of
+    the matchers.
+    wave_bytes: Maximum bytes of filters moved per wave.
+    slow_switch_ms: If a wave takes longer than this to take effect, which indicates long queues, the next wave is
+    delayed and halved in size.
+    start_timeout_ms: Time allowed for a new process to join. The timer restarts whenever the process makes progress
+    loading.
+    prepare_timeout_ms: Time allowed for preparing a view change. After it, the change is aborted and the cluster stays
+    as it was.
+    move_clients_ms: When a connection point is being removed and no client has migrated for this long, its remaining
+    clients are disconnected.
     """
 
     strategy: Strategy = "waves"
@@ -388,18 +395,18 @@ class Transitions(Settings, frozen=True):
 
 
 class Metrics(Settings, frozen=True):
-    """What Prometheus reads.
+    """The Prometheus endpoints.
 
-    enabled: false opens no endpoint.
-    host: The address that the endpoints listen on, on every machine: loopback, or 0.0.0.0 for all addresses. Other than
-        loopback needs `token_file` or `insecure`.
-    port: The coordinator's endpoint, which lists the others; 0, or a port that is taken, means any free one, which
-        `kittiwake status --json` tells. The others take any.
-    token_file: A file with the token that scrapers must send (`Authorization: Bearer`): at least 16 bytes, mode 0600,
-        the same on each machine.
-    insecure: true allows a host that is not loopback without a token.
-    interval_ms: Time between the measurements that each process sends to the coordinator, also without endpoints; with
-        a scaling policy its `metrics_interval_s` counts.
+    enabled: false disables the endpoints.
+    host: The address that the endpoints listen on, on every machine: loopback, or 0.0.0.0 for all interfaces. A
+    non-loopback address requires `token_file` or `insecure`.
+    port: The port of the coordinator's endpoint, which lists the other endpoints. If it is 0 or in use, a free port is
+    picked, which `kittiwake status --json` shows. The other endpoints always use free ports.
+    token_file: A file with the bearer token that scrapers must send (`Authorization: Bearer`). It must have at least 16
+    bytes and mode 0600, and be the same on every machine.
+    insecure: true allows a non-loopback host without a token.
+    interval_ms: Interval between the metric reports that each process sends to the coordinator, even if the endpoints
+    are disabled. A scaling policy's `metrics_interval_s` overrides it.
     """
 
     enabled: bool = True
@@ -411,21 +418,21 @@ class Metrics(Settings, frozen=True):
 
 
 class OutputSettings(Settings, frozen=True):
-    """The log of matched publications, for analyses.
+    """The matched output: a log of matched publications for later analysis.
 
-    path: A folder in the data directory, which several machines must share, or a URI (`s3://...`, `gs://...`,
-        `file:///...`); then only unfinished files are in the data directory, in `output`. null writes nothing, and
-        nobody can publish with `ack="stored"`.
-    all: true writes publications that match nothing as well, without subscriptions and clients. Refused ones are never
-        written.
-    segment_bytes: Publications become readable, as a segment, when so many bytes of them have been written.
-    segment_age_s: They become readable after this time at the latest.
-    compact_below_bytes: Smaller segments of the same day are merged.
-    compact_to_bytes: Size up to which segments are merged.
-    retention_age_s: Age at which segments are removed; null keeps them. A clock that was set is believed after ten
-        minutes.
-    retention_bytes: When the segments of one exit point take more than this, the oldest are removed; null keeps them.
-    grace_s: How long removed and merged segments stay on disk for those who are reading them.
+    path: A directory inside the data directory (it must be shared if the cluster spans several machines), or a URI
+    (`s3://...`, `gs://...`, `file:///...`). With a URI, unfinished files are kept in `output` in the data directory.
+    null disables the output and `ack="stored"`.
+    all: true also writes publications that match no subscription, with empty subscription and client columns. Rejected
+    publications are never written.
+    segment_bytes: A segment is committed, which makes its publications readable, when it reaches this size.
+    segment_age_s: A segment is committed at this age at the latest.
+    compact_below_bytes: Segments of the same day that are smaller than this are merged.
+    compact_to_bytes: Target size of a merged segment.
+    retention_age_s: Segments older than this are deleted. null keeps them. After a jump of the system clock, the new
+    time is trusted only after ten minutes.
+    retention_bytes: When an exit point's segments exceed this size, the oldest are deleted. null keeps them.
+    grace_s: How long deleted and merged segments stay on disk, so that running readers can finish.
     """
 
     path: str | None = None
@@ -440,7 +447,7 @@ class OutputSettings(Settings, frozen=True):
 
 
 class WebReadings(Settings, frozen=True):
-    """The attributes that make a publication a reading on the map, and the time zone in which the page shows times."""
+    """The attribute names that the map reads from a publication, and the time zone in which it shows times."""
 
     station: str = "station"
     quantity: str = "quantity"
@@ -451,7 +458,7 @@ class WebReadings(Settings, frozen=True):
 
 
 class WebHistory(Settings, frozen=True):
-    """What the web page's charts are drawn from. raw_days: for how many days single readings are kept."""
+    """The history behind the web page's charts. raw_days: number of days for which individual readings are kept."""
 
     raw_days: Positive = 31
 
@@ -459,30 +466,30 @@ class WebHistory(Settings, frozen=True):
 class WebSettings(Settings, frozen=True):
     """The web page: a live map for visitors, and a console for operators.
 
-    enabled: false has `kittiwake up` start no web process.
-    host: The address to listen on. Other than loopback needs TLS or `insecure`.
-    port: 0 takes any free port. null takes 7380, or any free port where that is taken.
-    tls: `{certificate: FILE, key: FILE}`; null takes `client_port.tls` if `host` is not loopback.
-    insecure: `no-tls` serves plain HTTP on any host, for a proxy in front that has TLS.
+    enabled: false stops `kittiwake up` from starting the web server.
+    host: The address to listen on. A non-loopback address requires TLS or `insecure`.
+    port: 0 picks any free port. null uses 7380, or any free port if 7380 is in use.
+    tls: `{certificate: FILE, key: FILE}`. null uses `client_port.tls` if `host` is not loopback.
+    insecure: `no-tls` serves plain HTTP on any host, for use behind a proxy that terminates TLS.
     names: Host names under which the page is served, besides `localhost` and IP addresses.
-    proxies: Addresses or networks of proxies whose `X-Forwarded-For` is believed.
-    embed: Sites that may show the map in a frame, such as `https://city.example`.
-    user: Whom the page logs in as, if the cluster has users. Visitors see what this user may receive.
-    password_file: A file with that user's secret; null takes `web.secret` in the data directory.
-    ca: A file with the authorities that the page trusts for the cluster's certificate; null trusts the certificate in
-        `client_port.tls`.
+    proxies: Addresses or networks of proxies whose `X-Forwarded-For` header is trusted.
+    embed: Sites that may embed the map in a frame, such as `https://city.example`.
+    user: The user that the web server logs in as, if the cluster has users. Visitors see what this user may receive.
+    password_file: A file with that user's secret. null uses `web.secret` in the data directory.
+    ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
+    `client_port.tls`.
     title: The page's heading.
-    readings: Which attributes hold what, and the time zone of the page.
-    limits: A file like `limits.yaml`; null takes that one.
-    quantities: What visitors can choose; empty offers all that have a limit.
-    outline: The map's background: a GeoJSON file, `madrid` or `laro`; null takes one of these two if the stations lie
-        in it.
-    tiles: Map tiles, as `https://tiles.example/{z}/{x}/{y}.png`.
-    credit: A line below the map that names the sources of data and tiles.
-    history: For how many days charts have single readings; hourly means stay.
-    grafana: A URL that the console links to.
-    viewers: Open pages; one more is refused.
-    viewers_per_address: Open pages from one address.
+    readings: The attribute names of a reading, and the page's time zone.
+    limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
+    quantities: The quantities that visitors can select. An empty list offers all that have a limit value.
+    outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
+    stations, if any.
+    tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
+    credit: An attribution line below the map, for the sources of data and tiles.
+    history: For how many days charts keep individual readings. Hourly means do not expire.
+    grafana: A Grafana URL that the console links to.
+    viewers: Maximum open pages. Further ones are refused.
+    viewers_per_address: Maximum open pages per client address.
     """
 
     enabled: bool = True
@@ -510,24 +517,24 @@ class WebSettings(Settings, frozen=True):
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")
-"""Values of `web.outline` that name a map in the package, not a file."""
+"""Values of `web.outline` that name a bundled map instead of a file."""
 
 LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
-"""Of a cluster without a configuration file, as configs/local.yaml has it; a Config made in Python writes nothing."""
+"""Output settings used without a configuration file, as in configs/local.yaml. A plain `Config()` has no output."""
 
 
 class Config(Settings, frozen=True):
-    """A whole cluster.
+    """The configuration of a cluster.
 
-    name: The cluster's name: small letters, digits and hyphens.
-    data_directory: Where the cluster keeps its state, readable by its owner alone; a relative path counts from the
-        configuration's folder.
-    autoscaler: A file with a scaling policy, relative to the configuration's folder; null leaves the sizes to
-        `kittiwake scale`.
-    users: A file with the users and what each may do, relative to the configuration's folder; `kittiwake user` writes
-        it. null takes `users.yaml` in the data directory; without that file everybody may do everything.
-    conditions: Rules that the cluster runs, and whose results it publishes: `NAME: FILTER then RULE`, or `NAME: {of:
-        OTHER, filter: FILTER then RULE}`.
+    name: The cluster's name: lowercase letters, digits and hyphens.
+    data_directory: The directory for the cluster's state, readable only by its owner. A relative path is relative to
+    the configuration file.
+    autoscaler: A scaling policy file, relative to the configuration file. With null, layers are resized only by
+    `kittiwake scale`.
+    users: The file with users and their permissions, relative to the configuration file. `kittiwake user` edits it.
+    null uses `users.yaml` in the data directory; if that does not exist, there is no access control.
+    conditions: Named rules that the cluster runs and whose results it publishes: `NAME: FILTER then RULE`, or `NAME:
+    {of: OTHER, filter: FILTER then RULE}`.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -553,12 +560,11 @@ class Config(Settings, frozen=True):
 
     @property
     def filter_limits(self) -> FilterLimits:
-        """The limits of a subscription's filter."""
         return FilterLimits(**msgspec.structs.asdict(self.filters), name_bytes=self.client_limits.name_bytes)
 
     def definition(self, name: str) -> Definition:
-        """Return one of the `conditions`, checked. Raises FilterError, RefusedError."""
-        from cluster.conditions.definition import read_definition  # most commands never load the language
+        """Parse and validate the entry `name` of `conditions`. Raises FilterError or RefusedError."""
+        from cluster.conditions.definition import read_definition  # most commands need no filter parser
 
         given = self.conditions[name]
         text, of = (given, []) if isinstance(given, str) else (given.filter, given.of)
@@ -567,16 +573,16 @@ class Config(Settings, frozen=True):
 
     @property
     def directory(self) -> Path:
-        """The data directory with `~` resolved."""
+        """The data directory, with `~` expanded."""
         return Path(self.data_directory).expanduser()
 
     @property
     def web_tls(self) -> TlsFiles | None:
-        """The certificate that the web page is served with; None for plain HTTP."""
+        """The web server's TLS files, or None for plain HTTP."""
         plain = is_loopback(self.web.host) or self.web.insecure is not None
         return self.web.tls or (None if plain else self.client_port.tls)
 
     @property
     def users_file(self) -> Path:
-        """The file with the users, whether or not it is there."""
+        """The path of the users file, which may not exist."""
         return self.directory / USERS_FILE if self.users is None else Path(self.users).expanduser()

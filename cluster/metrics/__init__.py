@@ -1,12 +1,12 @@
-"""What the cluster measures of itself. In reading order:
+"""The cluster's metrics.
 
-catalogue     every metric that is exported: name, labels, unit, meaning
-histogram     counts of values by size
-measures      what a slice's shell measures: work, delays, backlogs; and the Report for the coordinator
-busiest       the subscriptions with the most notifications, from a sample
-observed      what the coordinator knows of all slices, for the autoscaler; its own counters
-aggregates    rates, delays and backlogs of slices and layers, for `kittiwake status`
-figures       a slice's counters as series for Prometheus
+catalogue     every exported metric: name, labels, unit, help text
+histogram     fixed-bucket histograms
+measures      per-slice busy time, latency and backlog, and the Report sent to the coordinator
+busiest       a sample-based estimate of the subscriptions with the most matches
+observed      the coordinator's snapshot of all slices for the autoscaler, and its own counters
+aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake status`
+series        a slice's counters as Prometheus series
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Rates, delays and backlogs of slices, layers and the whole cluster, for `kittiwake status` and `kittiwake top`.
+"""Rates, latencies and backlogs per slice, layer and cluster, for `kittiwake status` and `kittiwake top`.
 
-They are calculated from the last two reports of each slice, by its own clock. (The autoscaler uses its own `Signals`.)
+They are computed from each slice's last two reports, using that slice's clock. The autoscaler uses `Signals` instead.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from cluster.metrics.histogram import quantile
 from cluster.metrics.measures import HISTOGRAMS
 
 Pair = tuple[Report | None, Report]
-"""The last report and the one before it, None if there was none."""
+"""A slice's previous report (None if there is none) and its latest report."""
 
-BOOKS = {
+OUTCOME_COUNTERS = {
     "accepted": "accepted",
     "matched": "outcome_matched",
     "unmatched": "outcome_unmatched",
@@ -24,17 +24,17 @@ BOOKS = {
     "abandoned": "abandoned",
     "in_flight": "in_flight",
 }
-TAKEN = {
+PROCESSED_COUNTERS = {
     CONNECTION_POINT: ("accepted",),
     ACCESS_POINT: ("publications",),
     MATCHER: ("publications",),
     EXIT_POINT: ("released", "duplicates"),
 }
-"""What a slice has processed: publications."""
+"""For each layer, the counters whose sum is the number of publications that a slice has processed."""
 
 
 def rate(pair: Pair, *keys: str) -> float | None:
-    """Return how much these have grown for each second between the reports; None after the first one."""
+    """Return the summed per-second rate of the counters `keys` between two reports, or None with only one report."""
     earlier, report = pair
     if earlier is None or report.at_ms <= earlier.at_ms:
         return None
@@ -43,7 +43,7 @@ def rate(pair: Pair, *keys: str) -> float | None:
 
 
 def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
-    """Return what waits on the way to each slice, messages and bytes, as those who send to it say."""
+    """Return the (messages, bytes) queued for each slice, summed over the reports of its senders."""
     found: dict[Peer, tuple[int, int]] = {}
     for _, report in pairs.values():
         for layer, slot, messages, size in report.lanes:
@@ -53,7 +53,7 @@ def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
 
 
 def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
-    """Return what each slice does; a value that is not known yet is None."""
+    """Return the utilisation, throughput, backlog and memory of each slice. Values not known yet are None."""
     waits = backlogs(pairs)
     found = {}
     for peer, pair in pairs.items():
@@ -62,7 +62,7 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
         messages, size = waits.get(peer, (0, 0))
         found[peer] = {
             "useful_share": None if useful is None else round(min(useful / 1e6, 1.0), 4),
-            "publications_per_s": _rounded(rate(pair, *TAKEN[peer.layer])),
+            "publications_per_s": _rounded(rate(pair, *PROCESSED_COUNTERS[peer.layer])),
             "notifications_per_s": _rounded(rate(pair, "notifications")),
             "backlog_messages": messages,
             "backlog_bytes": size,
@@ -72,9 +72,10 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
 
 
 def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] = ()) -> dict[str, Any]:
-    """Return what the cluster does as a whole: its books, delays in ms, and by layer its slices' sums and extremes.
+    """Return the cluster's publication counters, latencies in ms, and per-layer totals and maxima.
 
-    partitions: the slots of each partition's copies; without them every matcher is a partition.
+    Args:
+        partitions: For each matcher partition, the slots of its copies. By default each matcher is one partition.
     """
     connection_points = [pair for peer, pair in pairs.items() if peer.layer == CONNECTION_POINT]
     slices = of_slices(pairs)
@@ -96,7 +97,10 @@ def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] =
             "resident_bytes": sum(one["resident_bytes"] for one in own),
         }
     return {
-        "books": {name: sum(pair[1].counters.get(key, 0) for pair in connection_points) for name, key in BOOKS.items()},
+        "books": {
+            name: sum(pair[1].counters.get(key, 0) for pair in connection_points)
+            for name, key in OUTCOME_COUNTERS.items()
+        },
         "notification_delay_ms": _spread(connection_points, "notification_delay"),
         "subscribe_ack_ms": _spread(connection_points, "subscribe_ack"),
         "match_ms": _spread([pair for peer, pair in pairs.items() if peer.layer == MATCHER], "match"),
@@ -113,7 +117,7 @@ def _rounded(value: float | None) -> float | None:
 
 
 def _spread(pairs: Iterable[Pair], key: str) -> dict[str, float | int | None]:
-    """Return median, 99th percentile and count of the values that a histogram has got in the last interval, in ms."""
+    """Return the count, median and 99th percentile (in ms) of a histogram's values in the last report interval."""
     bounds = HISTOGRAMS[key].buckets
     counts = [0] * (len(bounds) + 1)
     for earlier, report in pairs:

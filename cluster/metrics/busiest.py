@@ -1,12 +1,12 @@
-"""The subscriptions that get the most notifications, from a sample. They cost the most, as costs grow with matches.
+"""Estimate from a sample which subscriptions match most often, and therefore cost the most.
 
-At most SAMPLE hits of each batch are counted, evenly spaced. That takes the same short time for every batch, of which a
-matcher has some hundred a second; counting every hit would take longer than finding it. Older hits fade: after
-HALF_SAMPLES more they count half. A subscription with a share s of the hits is counted about s * HALF_SAMPLES times
-meanwhile, so that a share of one in a hundred is right to within a tenth. Those counted less than SEEN_LEAST times are
-not listed.
+A hit is one match of a publication and a subscription. At most SAMPLE evenly spaced hits of each batch are counted,
+because counting every hit would take longer than the matching itself. Counts are halved after every HALF_SAMPLES
+samples, so old hits decay. A subscription with a share s of the hits is sampled about s * HALF_SAMPLES times in that
+period, so a share of 1 % has a relative error of about 10 %. Subscriptions sampled fewer than SEEN_LEAST times are not
+listed.
 
-The time for subscriptions that do *not* match cannot be told apart, as one comparison in the index serves all
+The time spent on subscriptions that do not match cannot be attributed, because one comparison in the index serves all
 subscriptions that share a bound.
 """
 
@@ -20,16 +20,16 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire.columns import Column
 
 SAMPLE = 64
-"""Hits of one batch that are looked at, at about 0.1 microseconds each."""
+"""Hits sampled per batch, at about 0.1 microseconds each."""
 HALF_SAMPLES = 1 << 13
-"""Few enough that all counts can be looked through each second, in about a millisecond."""
+"""Samples after which all counts are halved. Small enough that scanning the counts takes about a millisecond."""
 SEEN_LEAST = 4
 REPORTED = 50
 MILLION = 1_000_000
 
 
 class Busiest:
-    """Counts of sampled hits by subscription, of one matcher."""
+    """One matcher's sampled hit counts per subscription."""
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
@@ -37,13 +37,13 @@ class Busiest:
         self._batches = 0
 
     def sample(self, hits: Column | memoryview) -> None:
-        """Look at some of a batch's hits: the subscriptions' ids, one for each hit."""
+        """Sample the hits of one batch, given as one subscription id per hit."""
         count = len(hits)
         if not count:
             return
         self._batches += 1
         step = -(-count // SAMPLE)
-        # Each batch begins at another offset, as hits are sorted by publication, and publications come in patterns.
+        # Vary the start offset per batch, so that periodic patterns in the publications do not bias the sample.
         seen = hits[self._batches * 7919 % step :: step].tolist()
         self._counts.update(seen)
         self._total += len(seen)
@@ -51,19 +51,19 @@ class Busiest:
             self._fade()
 
     def _fade(self) -> None:
-        # No sorting, which would stall the matcher for 8 ms. At most HALF_SAMPLES were counted more than once.
+        # Dropping counts of 1 leaves at most HALF_SAMPLES entries. Sorting instead would stall the matcher for 8 ms.
         self._counts = Counter({subscription: count // 2 for subscription, count in self._counts.items() if count > 1})
         self._total //= 2
 
     def top(self) -> list[tuple[int, int]]:
-        """Return the busiest subscriptions, and how many of a million hits are theirs; the busiest first."""
+        """Return (subscription, share of hits in parts per million) for the busiest subscriptions, busiest first."""
         total = max(self._total, 1)
         often = Counter({subscription: count for subscription, count in self._counts.items() if count >= SEEN_LEAST})
         return [(subscription, count * MILLION // total) for subscription, count in often.most_common(REPORTED)]
 
 
 class BusySubscription(NamedTuple):
-    """A subscription and how many hits it gets. matcher: the slot of one of its holders."""
+    """A subscription's hit rate, and the slot of one matcher that holds it."""
 
     subscription: int
     matcher: int
@@ -73,11 +73,11 @@ class BusySubscription(NamedTuple):
 def ranked(
     reported: Mapping[int, tuple[list[tuple[int, int]], float]], copies: Iterable[Collection[int]]
 ) -> list[BusySubscription]:
-    """Join what the matchers report; the busiest subscription first.
+    """Merge the matchers' reports into one list, busiest subscription first.
 
     Args:
-        reported: By slot, the matcher's busiest subscriptions and its hits per second.
-        copies: The slots of each copy. Copies see different publications, so their hits are added.
+        reported: For each matcher slot, its busiest subscriptions and its total hits per second.
+        copies: The slots of each copy of the matchers. Copies see different publications, so their hits are added.
     """
     total: dict[int, BusySubscription] = {}
     for slots in copies:
@@ -87,7 +87,7 @@ def ranked(
             if slot in slots
             for subscription, share in top
         ]
-        # A subscription that has moved stays in its former matcher's sample for a while; it is counted once.
+        # A migrated subscription stays in its previous matcher's sample for a while. Count it only once.
         for row in {row.subscription: row for row in sorted(rows, key=lambda row: row.hits_per_s)}.values():
             known = total.get(row.subscription, row._replace(hits_per_s=0.0))
             total[row.subscription] = known._replace(hits_per_s=known.hits_per_s + row.hits_per_s)
@@ -97,7 +97,12 @@ def ranked(
 def document(
     rows: Iterable[BusySubscription], hits_per_s: float, names: Mapping[int, str], top: int, missing: Iterable[str]
 ) -> dict[str, Any]:
-    """Return the answer to an operator. names: client ids by client; missing: matchers that have reported nothing."""
+    """Build the JSON reply to an operator's `busiest` request.
+
+    Args:
+        names: Client ids by client key.
+        missing: Matchers that have not reported.
+    """
     shown = []
     for row in list(rows)[:top]:
         client = row.subscription >> SUBSCRIPTION_BITS

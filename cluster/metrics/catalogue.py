@@ -1,19 +1,18 @@
-"""Every metric that a cluster exports, in one list. The exporter, the dashboards, the alerts and the manual use it.
+"""The list of all exported metrics, used by the exporter, the dashboards, the alerts and the manual.
 
-A slice's own metric has the labels `layer` and `slot`, and at most one more, whose values are listed here. The
-cluster's own are exported by the coordinator; there `layer` says which layer it is about. No label holds anything that
-a client chooses or numbers, so the number of series is bounded by the number of slices.
+A per-slice metric has the labels `layer` and `slot`, and at most one more, whose values are listed here. The
+coordinator exports the cluster-wide metrics, where `layer` names the layer being described. No label value comes from a
+client, so the number of series is bounded by the number of slices.
 
-Names end with the unit, counters with `_total`. Histograms are kept as plain counts (`histogram.py`), in microseconds,
-and are exported in seconds.
+Names end with the unit, and counters with `_total`. Histograms are recorded in microseconds and exported in seconds.
 
-The books of publications, at each connection point and at each moment, exactly:
+These equations hold exactly at all times. At each connection point:
 
     accepted = matched + unmatched + rejected + repeated + abandoned + in flight
 
-and at each exit point
+At each exit point (duplicates are counted separately as `repeated`, and are not released):
 
-    released = matched + unmatched + rejected       (repeated ones are not released; they are counted beside)
+    released = matched + unmatched + rejected
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ PREFIX = "kittiwake_"
 
 
 class Kind(Enum):
-    """How a metric's values follow each other; the values are Prometheus's words."""
+    """The Prometheus metric type."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -39,36 +38,35 @@ DELAY_BUCKETS_MS = (
     *(0.5, 1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0, 50.0, 75.0, 100.0, 150.0, 200.0, 300.0, 500.0, 750.0),
     *(1000.0, 1500.0, 2000.0, 3000.0, 5000.0, 7500.0, 10000.0, 20000.0, 30000.0, 60000.0),
 )
-"""Upper bounds; the autoscaler's are the same."""
+"""Upper bounds of the latency histogram buckets. The autoscaler uses the same bounds."""
 MATCH_BUCKETS_US = (1, 2, 3, 5, 7, 10, 20, 30, 50, 70, 100, 200, 300, 500, 700, 1_000, 2_000, 5_000, 10_000, 100_000)
 PHASE_BUCKETS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 30_000, 60_000)
 
 
 @dataclass(frozen=True)
 class Metric:
-    """One metric, of as many series as its labels have values.
-
-    name:    in full, as it is asked for in a query; a histogram's without _bucket, _sum and _count.
-    layers:  of the slices that export it; `COORDINATOR` for what is the cluster's own.
-    labels:  all of them, in order.
-    values:  of the last label, unless that is `slot`: value -> the key of `gauges()` that it is read from. Without such
-             a label the only key stands under "". What the autoscaler says has none: it names its labels itself.
-    buckets: upper bounds of a histogram, in microseconds, without the infinite one.
-    """
+    """The definition of one Prometheus metric."""
 
     name: str
+    """The full name as used in queries, without a histogram's _bucket, _sum and _count suffixes."""
     kind: Kind
     help: str
     layers: tuple[str, ...]
+    """The layers whose slices export the metric; `COORDINATOR` for a cluster-wide metric."""
     labels: tuple[str, ...]
     unit: str
     values: Mapping[str, str]
+    """Maps each value of the last label to the key in `gauges()` that supplies the series.
+
+    If the metric has no label after `slot`, the only entry is under "". The autoscaler supplies its own label values.
+    """
     buckets: tuple[int, ...] = ()
+    """A histogram's upper bounds in microseconds, without the infinite one."""
 
 
 _UNITS = ("seconds", "bytes")
 SLICE_LABELS = ("layer", "slot")
-"""Of what is a slice's own."""
+"""The labels of every per-slice metric."""
 _ALL = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
 
 
@@ -145,31 +143,31 @@ PUBLICATIONS = (
     _counter(
         "publications_matched",
         CONNECTION_POINT,
-        "Accepted publications that at least one subscription matched, as known from their acknowledgement.",
+        "Accepted publications that matched at least one subscription, counted when they are acknowledged.",
         "outcome_matched",
     ),
     _counter(
         "publications_unmatched",
         CONNECTION_POINT,
-        "Accepted publications that no subscription matched.",
+        "Accepted publications that matched no subscription.",
         "outcome_unmatched",
     ),
     _counter(
         "publications_rejected",
         CONNECTION_POINT,
-        "Accepted publications that were not well-formed; their publishers were told why.",
+        "Accepted publications that were malformed. Their publishers received the reason.",
         "outcome_rejected",
     ),
     _counter(
         "publications_repeated",
         CONNECTION_POINT,
-        "Accepted publications that were released before: their publisher had connected again and sent them twice.",
+        "Accepted publications that were duplicates, retransmitted by a publisher after it reconnected.",
         "outcome_repeated",
     ),
     _counter(
         "publications_abandoned",
         CONNECTION_POINT,
-        "Accepted publications whose publisher had gone when a slice died: what became of them is not known.",
+        "Accepted publications with an unknown outcome, because a slice failed after their publisher disconnected.",
         "abandoned",
     ),
     _gauge(
@@ -181,13 +179,13 @@ PUBLICATIONS = (
     _gauge(
         "publications_in_flight_bytes",
         CONNECTION_POINT,
-        "Payload of the publications of connected clients that are not acknowledged.",
+        "Payload bytes of the unacknowledged publications of connected clients.",
         "unacknowledged_bytes",
     ),
     _counter(
         "publications_sent_again",
         CONNECTION_POINT,
-        "Publications sent into the cluster once more after a slice had died.",
+        "Publications retransmitted inside the cluster after a slice failed.",
         "sent_again",
     ),
     _counter(
@@ -199,25 +197,25 @@ PUBLICATIONS = (
     _counter(
         "publications_searched",
         MATCHER,
-        "Publications that a matcher has searched for; each goes to one copy of every partition.",
+        "Publications that a matcher has matched against its index. Each goes to one copy of every partition.",
         "publications",
     ),
     _counter(
         "publications_released",
         EXIT_POINT,
-        "Publications released in order by an exit point, by outcome; `repeated` ones were released before.",
+        "Publications released in order by an exit point, by outcome. `repeated` counts duplicates.",
         {"matched": "matched", "unmatched": "unmatched", "rejected": "rejected", "repeated": "duplicates"},
         label="outcome",
     ),
     _counter(
         "batches",
         (ACCESS_POINT, MATCHER),
-        "Batches of publications that an access point has sent, or a matcher has searched.",
+        "Batches of publications that an access point has sent or a matcher has processed.",
     ),
     _counter(
         "hits",
         MATCHER,
-        "Subscriptions found to match, one for each pair of publication and subscription.",
+        "Matches found, one for each pair of publication and subscription.",
     ),
 )
 
@@ -225,7 +223,7 @@ DELIVERY = (
     _counter(
         "notifications",
         EXIT_POINT,
-        "Notifications handed to connection points, one for each pair of publication and client.",
+        "Notifications sent to connection points, one for each pair of publication and client.",
     ),
     _counter(
         "delivered",
@@ -236,8 +234,7 @@ DELIVERY = (
     _counter(
         "dropped",
         CONNECTION_POINT,
-        "Notifications that were not delivered: the policy of a subscription of a slow client said so, or a durable "
-        "session was over its quota.",
+        "Notifications dropped by the queue policy of a slow client, or because a durable session exceeded its quota.",
         {
             "drop_oldest": "dropped_oldest",
             "drop_newest": "dropped_newest",
@@ -249,26 +246,26 @@ DELIVERY = (
     _counter(
         "repeats_dropped",
         CONNECTION_POINT,
-        "Notifications that came twice after a slice had died, and were delivered once.",
+        "Duplicate notifications discarded after a slice failed.",
         "duplicates",
     ),
     _counter("redelivered", CONNECTION_POINT, "Notifications of durable sessions delivered more than once."),
     _counter(
         "dead_letters",
         CONNECTION_POINT,
-        "Notifications put into the dead-letter file: delivered as often as allowed, never acknowledged.",
+        "Notifications moved to the dead-letter file after reaching the delivery limit without an acknowledgement.",
     ),
     _gauge(
         "notifications_queued",
         CONNECTION_POINT,
-        "Notifications that wait for their clients' credit, in memory or on disk.",
+        "Notifications queued in memory or on disk until their client has credit.",
         {"memory": "queued", "durable": "durable_queued"},
         label="where",
     ),
     _gauge(
         "runs_held",
         CONNECTION_POINT,
-        "Runs of publications whose acknowledgement waits for a place in a subscriber's queue.",
+        "Runs (consecutive publications of one publisher) whose acknowledgement is blocked by a full subscriber queue.",
         "held_runs",
     ),
     _gauge(
@@ -282,26 +279,26 @@ DELAYS = (
     _histogram(
         "notification_delay",
         CONNECTION_POINT,
-        "From a publication's acceptance until its notification is in its subscriber's queue, for each notification.",
+        "Latency of each notification, from accepting the publication to queueing it for the subscriber.",
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
         "publication_age",
         (ACCESS_POINT, MATCHER, EXIT_POINT),
-        "Age of publications, since their acceptance, when a slice takes them up; the difference between two layers is "
-        "the time spent in the former and in the queue to the latter.",
+        "Time from accepting a publication until a slice starts processing it. The difference between two layers is "
+        "the time spent in the first and in the queue to the second.",
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
         "match",
         MATCHER,
-        "Time that a matcher took for a publication: the time for a batch, divided by the publications in it.",
+        "Matching time per publication: the time for a batch divided by its size.",
         MATCH_BUCKETS_US,
     ),
     _histogram(
         "subscribe_ack",
         CONNECTION_POINT,
-        "From a client's request to open or close a subscription until every matcher concerned has put it into effect.",
+        "Time from a subscribe or unsubscribe request until every affected matcher has applied it.",
         _us(DELAY_BUCKETS_MS),
     ),
 )
@@ -310,33 +307,32 @@ LOAD = (
     _counter(
         "useful_seconds",
         (*_ALL, COORDINATOR),
-        "Time that a slice has spent working: handling what came and sending what follows from it, without waiting. "
-        "Its rate is the share of time in use.",
+        "Time that a slice has spent handling events and sending the results, excluding idle time. Its rate is the "
+        "slice's utilisation.",
         "useful_us",
     ),
     _counter(
         "cpu_seconds",
         (*_ALL, COORDINATOR),
-        "Processor time of the slice's process, all threads.",
+        "CPU time of the slice's process, over all threads.",
         "cpu_us",
     ),
     _gauge(
         "resident_bytes",
         (*_ALL, COORDINATOR),
-        "Memory of the slice's process.",
+        "Resident memory of the slice's process.",
     ),
     _gauge(
         "lane_backlog_messages",
         _ALL,
-        "Messages sent to the slices of another layer that they have not confirmed; confirmations come at the latest "
-        "every 50 ms.",
+        "Unacknowledged messages sent to the slices of another layer. Acknowledgements can lag by up to 50 ms.",
         {to: f"{key}_messages" for to, key in TO_LAYERS.items()},
         label="to",
     ),
     _gauge(
         "lane_backlog_bytes",
         _ALL,
-        "Bytes of the messages sent to the slices of another layer that they have not confirmed.",
+        "Bytes of unacknowledged messages sent to the slices of another layer.",
         {to: f"{key}_bytes" for to, key in TO_LAYERS.items()},
         label="to",
     ),
@@ -346,17 +342,18 @@ STATE = (
     _gauge(
         "subscriptions",
         (CONNECTION_POINT, MATCHER),
-        "Subscriptions of the clients of a connection point, or those that a matcher holds.",
+        "Subscriptions of a connection point's clients, or subscriptions held by a matcher.",
     ),
-    _gauge("subscription_bytes", MATCHER, "Memory of the normal forms of a matcher's subscriptions."),
-    _gauge("index_bytes", MATCHER, "Memory of the matching index."),
+    _gauge("subscription_bytes", MATCHER, "Memory used by the normal forms of a matcher's subscriptions."),
+    _gauge("index_bytes", MATCHER, "Memory used by the matching index."),
     _counter("subscription_changes", (ACCESS_POINT, MATCHER), "Subscriptions opened, updated or closed.", "changes"),
-    _gauge("connections", CONNECTION_POINT, "Open sockets of clients."),
+    _gauge("connections", CONNECTION_POINT, "Open client sockets."),
     _gauge("sessions", CONNECTION_POINT, "Clients that are logged in."),
     _counter(
         "logins",
         CONNECTION_POINT,
-        "Logins by outcome; `client_id` is that of another user, `unavailable` a directory that does not answer.",
+        "Logins by outcome. `client_id`: the id belongs to another user. `unavailable`: the user directory did not "
+        "respond.",
         {
             "accepted": "logins_accepted",
             "wrong": "logins_wrong",
@@ -370,13 +367,13 @@ STATE = (
     _gauge(
         "certificate_expires_seconds",
         CONNECTION_POINT,
-        "Time until the certificate of the client port expires; negative once it has. A port without TLS has none.",
+        "Time until the client port's certificate expires, negative once it has expired. Absent without TLS.",
     ),
     _counter(
         "refused",
         CONNECTION_POINT,
-        "What a user's role did not allow: publications (`publish`), filters (`receive`), subscriptions beyond their "
-        "number, and publications that were delivered and not kept as valid.",
+        "Actions denied by a user's role: publications (`publish`), filters (`receive`), subscriptions above the limit"
+        " (`subscriptions`), and publications delivered but not retained (`valid`).",
         {
             "publish": "refused_publish",
             "receive": "refused_receive",
@@ -388,49 +385,49 @@ STATE = (
     _counter(
         "throttled_seconds",
         CONNECTION_POINT,
-        "Time that clients had to wait, added up: for credit to publish, or with a costly filter.",
+        "Total time that clients were throttled, for their publish rate or for expensive filters.",
         {"publish": "throttled_publish_us", "filters": "throttled_filters_us"},
         label="limit",
     ),
-    _counter("connections_refused", CONNECTION_POINT, "Connections ended by the connection point.", "refused"),
+    _counter("connections_refused", CONNECTION_POINT, "Connections closed by the connection point.", "refused"),
     _counter(
         "slow_clients_disconnected",
         CONNECTION_POINT,
-        "Connections ended because their client did not consume its notifications in time.",
+        "Connections closed because the client consumed its notifications too slowly.",
         "slow_disconnected",
     ),
     _gauge("durable_sessions", CONNECTION_POINT, "Durable sessions, connected or not."),
     _gauge(
         "durable_bytes",
         CONNECTION_POINT,
-        "Notifications on disk that durable sessions have not acknowledged, in bytes.",
+        "Bytes of unacknowledged notifications stored on disk for durable sessions.",
     ),
-    _gauge("valid_publications", CONNECTION_POINT, "Valid publications that are kept for later subscribers."),
-    _gauge("valid_bytes", CONNECTION_POINT, "Memory of the valid publications."),
-    _counter("valid_given", CONNECTION_POINT, "Valid publications given to new subscriptions."),
-    _gauge("folds", CONNECTION_POINT, "Subscriptions with a rule behind `then`."),
-    _gauge("fold_rows", CONNECTION_POINT, "Keys, such as stations, of which these rules remember something."),
-    _gauge("fold_bytes", CONNECTION_POINT, "Memory of what they remember, about."),
-    _counter("folded", CONNECTION_POINT, "Matches that these rules have taken."),
-    _counter("told", CONNECTION_POINT, "Notifications that they have made of them."),
-    _counter("told_late", CONNECTION_POINT, "Those of them about readings that came after the rule's clock."),
-    _counter("fold_restarts", CONNECTION_POINT, "Times that a rule has lost its state and told `restarted`."),
+    _gauge("valid_publications", CONNECTION_POINT, "Valid publications retained for later subscribers."),
+    _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),
+    _counter("valid_given", CONNECTION_POINT, "Valid publications delivered to new subscriptions."),
+    _gauge("folds", CONNECTION_POINT, "Subscriptions that have a rule (a `then` clause)."),
+    _gauge("fold_rows", CONNECTION_POINT, "Keys, such as stations, for which rules hold state."),
+    _gauge("fold_bytes", CONNECTION_POINT, "Approximate memory used by rule state."),
+    _counter("folded", CONNECTION_POINT, "Matching publications processed by rules."),
+    _counter("told", CONNECTION_POINT, "Notifications emitted by rules."),
+    _counter("told_late", CONNECTION_POINT, "Notifications emitted by rules for readings that arrived late."),
+    _counter("fold_restarts", CONNECTION_POINT, "Times that a rule lost its state and emitted `restarted`."),
     _gauge(
         "publishers_known",
         EXIT_POINT,
-        "Publishers, each start of their program counted, whose last sequence is remembered.",
+        "Publisher instances whose last sequence number is tracked for deduplication.",
         "publishers",
     ),
     _gauge(
         "incomplete_shares",
         EXIT_POINT,
-        "Parts of batches that wait for a matcher's answer, or for an earlier part.",
+        "Parts of batches that are waiting for a matcher's result or for an earlier part.",
     ),
-    _gauge("view_epoch", (*_ALL, COORDINATOR), "The number of the view that the slice serves."),
+    _gauge("view_epoch", (*_ALL, COORDINATOR), "The epoch (number) of the slice's current view."),
     _gauge(
         "parked",
         ACCESS_POINT,
-        "Publications and changes of subscriptions held back during a view change, with `stop_swap` alone.",
+        "Publications and subscription changes held back during a view change. Only `stop_swap` does this.",
         {"publications": "parked_publications", "subscriptions": "parked_subscriptions"},
         label="what",
     ),
@@ -438,63 +435,63 @@ STATE = (
 
 CLUSTER = (
     _gauge("slices", COORDINATOR, "Slices in the view, by layer.", _of_layers("slices"), labels=("layer",)),
-    _gauge("matcher_partitions", COORDINATOR, "Matchers that share the subscriptions within one copy."),
-    _gauge("matcher_copies", COORDINATOR, "Complete sets of matchers that share the publications."),
+    _gauge("matcher_partitions", COORDINATOR, "Partitions of the subscriptions: the number of matchers in one copy."),
+    _gauge("matcher_copies", COORDINATOR, "Complete replicas of the matcher layer, which share the publication load."),
     _gauge(
         "slices_wanted",
         COORDINATOR,
-        "Slices that were asked for last, by layer.",
+        "The most recently requested number of slices, by layer.",
         _of_layers("slices_wanted"),
         labels=("layer",),
     ),
     _gauge(
         "slices_lost",
         COORDINATOR,
-        "Slices that are not heard of, or are being replaced.",
+        "Slices that are unresponsive or being replaced.",
         _of_layers("slices_lost"),
         labels=("layer",),
     ),
     _counter(
         "transitions",
         COORDINATOR,
-        "View changes that have ended, by result.",
+        "Finished view changes, by result.",
         {"committed": "transitions_committed", "aborted": "transitions_aborted"},
         labels=("result",),
     ),
     _histogram(
         "transition",
         COORDINATOR,
-        "Duration of a view change, by phase; `all` is the whole of a committed one.",
+        "Duration of a view change, by phase. `all` is the total for a committed change.",
         _us(PHASE_BUCKETS_MS),
         labels=("phase",),
         values={phase: f"transition_{phase}" for phase in ("prepare", "copy", "switch", "retire", "abort", "all")},
     ),
-    _gauge("transition_running", COORDINATOR, "1 while the view changes, else 0.", labels=()),
-    _counter("moved_groups", COORDINATOR, "Key groups that have got another matcher.", labels=()),
+    _gauge("transition_running", COORDINATOR, "1 during a view change, else 0.", labels=()),
+    _counter("moved_groups", COORDINATOR, "Key groups moved to another matcher.", labels=()),
     _counter(
         "moved_subscriptions",
         COORDINATOR,
-        "Subscriptions copied because their key group got another matcher.",
+        "Subscriptions copied because their key group moved to another matcher.",
         labels=(),
     ),
     _counter(
         "moved_bytes",
         COORDINATOR,
-        "Bytes of normal forms copied because their key group got another matcher.",
+        "Bytes of normal forms copied because their key group moved to another matcher.",
         labels=(),
     ),
     _counter(
         "operations",
         COORDINATOR,
-        "Operations (a `scale` is one) that have ended, by result.",
+        "Finished operations, such as `scale`, by result.",
         {state: f"operations_{state}" for state in ("done", "aborted", "merged")},
         labels=("result",),
     ),
-    _counter("recoveries", COORDINATOR, "Recoveries from the death of one slice or several.", labels=()),
+    _counter("recoveries", COORDINATOR, "Recoveries from the failure of one or more slices.", labels=()),
     _histogram(
         "recovery",
         COORDINATOR,
-        "Duration of a recovery, by phase; `all` is from the first death noticed until everything goes on.",
+        "Duration of a recovery, by phase. `all` runs from detecting the first failure until traffic resumes.",
         _us(PHASE_BUCKETS_MS),
         labels=("phase",),
         values={phase: f"recovery_{phase}" for phase in ("start", "connect", "rebuild", "all")},
@@ -502,60 +499,62 @@ CLUSTER = (
     _gauge("coordinator_sessions", COORDINATOR, "Clients known to the coordinator as logged in.", labels=()),
     _gauge("conditions", COORDINATOR, "Defined conditions and shared rules.", labels=()),
     _gauge("conditions_stopped", COORDINATOR, "Conditions that have failed or are paused.", labels=()),
-    _gauge("users_failed", COORDINATOR, "1 while the file with the users cannot be read, else 0.", labels=()),
+    _gauge("users_failed", COORDINATOR, "1 while the users file cannot be loaded, else 0.", labels=()),
 )
 
 OUTPUT = (
-    _counter("output_rows", EXIT_POINT, "Rows of publications that are committed to the output."),
-    _counter("output_appended", EXIT_POINT, "Rows of released publications that were to be written to the output."),
-    _counter("output_lost", EXIT_POINT, "Rows that were not written, as there was no room for them."),
+    _counter("output_rows", EXIT_POINT, "Rows committed to the matched output."),
+    _counter("output_appended", EXIT_POINT, "Rows submitted to the matched output."),
+    _counter("output_lost", EXIT_POINT, "Rows not written because the disk was full."),
     _counter(
-        "output_overloaded", EXIT_POINT, 'Rows without room whose publisher had asked for `ack="stored"`, and was told.'
+        "output_overloaded", EXIT_POINT, 'Unwritten rows whose publisher used `ack="stored"` and received an error.'
     ),
     _counter("output_segments", EXIT_POINT, "Segments committed to the output."),
     _counter("output_bytes", EXIT_POINT, "Bytes of the segments committed to the output."),
-    _counter("output_errors", EXIT_POINT, "Writes to the output that failed and were tried again."),
-    _gauge("output_disk_full", EXIT_POINT, "1 while there is no room for more output, else 0."),
-    _gauge("output_pending_rows", EXIT_POINT, "Rows that are handed over and not committed yet."),
+    _counter("output_errors", EXIT_POINT, "Writes to the output that failed and were retried."),
+    _gauge("output_disk_full", EXIT_POINT, "1 while there is no disk space for the output, else 0."),
+    _gauge("output_pending_rows", EXIT_POINT, "Rows submitted to the output and not yet committed."),
 )
 
 AUTOSCALER = (
     _gauge(
         "desired_replicas",
         COORDINATOR,
-        "Slices that a trigger of the policy proposes for a layer; `decision`: those that the autoscaler decided on.",
+        "Slices that each policy trigger proposes for a layer. The trigger `decision` is the autoscaler's final "
+        "choice.",
         labels=("layer", "trigger"),
     ),
     _counter(
-        "decisions", COORDINATOR, "Decisions taken, by direction: `out`, `in` or `stay`.", labels=("layer", "direction")
+        "decisions",
+        COORDINATOR,
+        "Scaling decisions, by direction: `out`, `in` or `stay`.",
+        labels=("layer", "direction"),
     ),
     _counter(
         "decision_blocked",
         COORDINATOR,
-        "Decisions in which a stage kept the autoscaler from what the triggers proposed.",
+        "Scaling decisions in which a policy stage overrode the triggers' proposal.",
         labels=("layer", "reason"),
     ),
-    _gauge("utilisation", COORDINATOR, "Share of its time that a layer's busiest slice works.", labels=("layer",)),
+    _gauge("utilisation", COORDINATOR, "Fraction of time that a layer's busiest slice is busy.", labels=("layer",)),
     _gauge(
         "efficiency",
         COORDINATOR,
-        "Speed-up of a layer divided by its slices, from what was observed.",
+        "Observed speed-up of a layer divided by its number of slices.",
         labels=("layer",),
     ),
     _gauge("karp_flatt", COORDINATOR, "Experimentally determined serial fraction (Karp and Flatt).", labels=("layer",)),
-    _gauge(
-        "cost_per_hour", COORDINATOR, "Price of the running slices for an hour, in the policy's currency.", labels=()
-    ),
+    _gauge("cost_per_hour", COORDINATOR, "Hourly price of the running slices, in the policy's currency.", labels=()),
     _gauge(
         "slo_budget_left",
         COORDINATOR,
-        "Share of an objective's error budget that is left: 1 is all of it, below 0 the objective is missed.",
+        "Remaining fraction of an SLO's error budget. Below 0, the SLO is violated.",
         labels=("slo",),
     ),
     _gauge(
         "slo_burn_rate",
         COORDINATOR,
-        "How fast an objective's error budget is used up; 1 uses it up exactly within the objective's period.",
+        "Rate at which an SLO's error budget is consumed. 1 exhausts it exactly at the end of the SLO period.",
         labels=("slo", "window"),
     ),
 )

@@ -1,5 +1,4 @@
-"""The series that a slice exports to Prometheus, from its counters: every metric of its layer, with labels and
-value."""
+"""Convert a slice's counters and histograms to Prometheus series."""
 
 from __future__ import annotations
 
@@ -11,30 +10,28 @@ from cluster.messages import COORDINATOR
 from cluster.metrics.catalogue import AUTOSCALER, METRICS, SLICE_LABELS, Kind, Metric
 
 Values = Mapping[tuple[str, ...], float]
-"""By the values of a metric's labels, in their order."""
+"""A metric's values, keyed by the tuple of label values."""
 
 
 class Series(NamedTuple):
-    """One series of a metric, in the units that are exported.
-
-    labels: their values, in order. value: a histogram's is its sum.
-    buckets: of a histogram, (upper bound, how many values up to it), the last bound infinite.
-    """
+    """One Prometheus series, in exported units."""
 
     metric: Metric
     labels: tuple[str, ...]
+    """The label values, in the order of `metric.labels`."""
     value: float
+    """The sample value, or a histogram's sum."""
     buckets: tuple[tuple[float, int], ...] = ()
+    """A histogram's (upper bound, cumulative count) pairs. The last bound is infinite."""
 
 
 def series_of(
     layer: str, slot: int, gauges: Mapping[str, int], histograms: Mapping[str, Sequence[int]]
 ) -> Iterator[Series]:
-    """Yield the series of a slice, or of the coordinator for the whole cluster, in the order of the catalogue.
+    """Yield the series of a slice or of the coordinator, in catalogue order.
 
-    gauges, histograms: as in a Report. A metric that is not in them is left out; but the cluster's counters, which have
-                        no
-    value before the first event, are 0.
+    `gauges` and `histograms` are as in a Report. Metrics missing from them are omitted, except the coordinator's
+    counters, which are exported as 0 before their first event.
     """
     for metric in METRICS:
         if layer not in metric.layers or metric in AUTOSCALER:
@@ -51,18 +48,18 @@ def series_of(
                 yield Series(metric, labels, 0)
 
 
-def autoscaler_series(said: Mapping[str, Values]) -> Iterator[Series]:
-    """Yield the autoscaler's series. said: values by metric name, all of which must be in the catalogue."""
+def autoscaler_series(reported: Mapping[str, Values]) -> Iterator[Series]:
+    """Yield the autoscaler's series, given its values by metric name. Every name must be in the catalogue."""
     for metric in AUTOSCALER:
-        for labels, value in said.get(metric.name, {}).items():
+        for labels, value in reported.get(metric.name, {}).items():
             assert len(labels) == len(metric.labels), f"{metric.name} has the labels {metric.labels}, not {labels}"
             yield Series(metric, labels, value)
-    unknown = said.keys() - {metric.name for metric in AUTOSCALER}
+    unknown = reported.keys() - {metric.name for metric in AUTOSCALER}
     assert not unknown, f"not in the list of metrics: {sorted(unknown)}"
 
 
 def _exported(metric: Metric, value: int) -> float:
-    """Seconds are kept as microseconds."""
+    """Convert a recorded value to its exported unit. Durations are recorded in microseconds and exported in seconds."""
     return value / 1e6 if metric.unit == "seconds" else value
 
 

@@ -1,4 +1,4 @@
-"""Counts of values by size, in buckets that never change: cheap to add to, and differences of two are histograms."""
+"""Histograms with fixed buckets, which are cheap to update and can be subtracted from each other."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from collections.abc import Sequence
 import numpy as np
 
 VECTOR = 32
-"""From so many values on numpy is faster than a loop."""
+"""The number of values from which numpy is faster than a Python loop."""
 
 
 class Histogram:
-    """How many values lay in (bounds[i - 1], bounds[i]], and as the last count above all bounds; and their sum."""
+    """A histogram in which `counts[i]` covers (bounds[i - 1], bounds[i]] and the last count covers all larger
+    values.
+    """
 
     __slots__ = ("_array", "bounds", "counts", "sum")
 
@@ -24,12 +26,12 @@ class Histogram:
         self._array = np.array(self.bounds, np.int64)
 
     def add(self, value: float, count: int = 1) -> None:
-        """Count a value so many times."""
+        """Record `count` occurrences of `value`."""
         self.counts[bisect_left(self.bounds, value)] += count
         self.sum += value * count
 
     def add_all(self, values: Sequence[int], counts: Sequence[int]) -> None:
-        """Count each value as often as its count says."""
+        """Record `counts[i]` occurrences of each `values[i]`."""
         if len(values) < VECTOR:
             for value, count in zip(values, counts, strict=True):
                 self.add(value, count)
@@ -42,7 +44,7 @@ class Histogram:
         self.sum += float(some @ weights)
 
     def add_ages(self, times: list[int], now: int) -> None:
-        """Count how long before `now` each of these ascending times was; 0 for a later one. Cost: a step a bucket."""
+        """Record the age `now - t`, at least 0, of each timestamp in the sorted list. Takes one search per bucket."""
         left = bisect_left(times, now)
         self.add(0, len(times) - left)
         self.sum += now * left - sum(times[:left])
@@ -54,14 +56,14 @@ class Histogram:
 
     @property
     def state(self) -> list[int]:
-        """The counts, and behind them the sum, rounded: what a report holds of it."""
+        """The bucket counts followed by the rounded sum, as sent in a Report."""
         return [*self.counts, round(self.sum)]
 
 
 def quantile(counts: Sequence[int], bounds: Sequence[float], share: float) -> float | None:
-    """Return the value that this share of the values does not pass, None if there are none.
+    """Estimate the quantile `share` (0 to 1) of a histogram, or return None if it is empty.
 
-    Within a bucket values are taken as spread evenly; for values above the last bound it is that bound.
+    Interpolates linearly within a bucket. A quantile above the last bound is reported as that bound.
     """
     total = sum(counts)
     if not total:

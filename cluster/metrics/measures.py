@@ -1,11 +1,10 @@
-"""The times that a slice measures of its own work, and the Report that takes them to the coordinator.
+"""Measure a slice's busy time and latencies, and build the Report that it sends to the coordinator.
 
-A machine has no clock. Its shell, which hands it each event, tells `Measures` how long that took and what time it is;
-when publications were accepted stands in the event (`Run.time_us`). So machines are not concerned with measuring, and
-it costs a few hundred nanoseconds for each message, not for each publication.
+State machines have no clock, so the shell times each event and passes the duration and the current time to `Measures`.
+Events carry the time at which publications were accepted (`Run.time_us`). Measuring costs a few hundred nanoseconds per
+message, regardless of how many publications the message holds.
 
-A Report has totals since the slice's start, from which readers take differences, and for a few values the least or the
-most in its interval.
+A Report contains totals since the slice started, plus a few minima and maxima over the last interval.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from cluster.metrics.histogram import Histogram
 from cluster.wire import columns
 
 Backlog = tuple[str, int, int, int]
-"""Layer and slot of a receiver, messages, bytes."""
+"""The backlog of one lane: (receiver's layer, receiver's slot, messages, bytes)."""
 
 DELAY = BY_NAME["kittiwake_notification_delay_seconds"]
 AGE = BY_NAME["kittiwake_publication_age_seconds"]
@@ -31,14 +30,7 @@ SUBSCRIBE_ACK = BY_NAME["kittiwake_subscribe_ack_seconds"]
 
 
 class Measures:
-    """The measurements of one slice, or of the coordinator. interval_ms: between reports.
-
-    useful_ns:  time spent working since the start.
-    lanes, resident_bytes, cpu_us, node: as the shell saw them last; node as in `Report`.
-    busiest:    of a matcher, its sample of hits.
-    answered:   when clients sent the requests that the machine has just answered, microseconds since 1970. The machine
-                appends to it, and it is emptied here.
-    """
+    """The measurements of one slice or of the coordinator, reported every `interval_ms`."""
 
     def __init__(self, layer: str, interval_ms: int) -> None:
         self._interval_ms = interval_ms
@@ -47,32 +39,37 @@ class Measures:
             Histogram(metric.buckets) if layer in metric.layers else None
             for metric in (DELAY, AGE, MATCH, SUBSCRIBE_ACK)
         )
-        self._messages = 0  # with publications
-        self._match_ns: tuple[float, float] | None = None  # the least and the most of a publication, in the interval
+        self._messages = 0  # counts only messages that carry publications
+        self._match_ns: tuple[float, float] | None = None  # min and max per publication in this interval
         self.useful_ns = 0
+        """Total busy time since the start."""
         self.lanes: list[Backlog] = []
         self.resident_bytes = 0
         self.cpu_us = 0
         self.node: tuple[int, int] | None = None
         self.answered: MutableSequence[int] = []
-        self.busiest: Busiest | None = None
+        """Arrival times (Unix microseconds) of the subscription requests that were just answered.
 
-    # The shell tells -----------------------------------------------------------------------------------------------
+        The state machine appends to this list, and `took` drains it.
+        """
+        self.busiest: Busiest | None = None
+        """The sample of hits, for a matcher only."""
+
+    # Input from the shell
 
     def saw(self, lanes: list[Backlog], resident_bytes: int, cpu_us: int, node: tuple[int, int] | None = None) -> None:
-        """Set what the shell sees of the process and its lanes; see `Measures`."""
+        """Record the current lane backlogs and resource usage. See `Report` for `node`."""
         self.lanes = lanes
         self.resident_bytes = resident_bytes
         self.cpu_us = cpu_us
         self.node = node
 
     def worked(self, spent_ns: int) -> None:
-        """Count time spent working that belongs to no event."""
+        """Add busy time that belongs to no event."""
         self.useful_ns += spent_ns
 
     def took(self, event: Event, now_us: int, spent_ns: int, decoding_ns: int = 0) -> None:
-        """Count an event that was handled. now_us: when that ended, microseconds since 1970. spent_ns: how long it
-        took."""
+        """Record that handling `event` took `spent_ns` and ended at `now_us` (Unix microseconds)."""
         self.useful_ns += spent_ns + decoding_ns
         if type(event) is not Received:
             return
@@ -82,21 +79,20 @@ class Measures:
             self._delivered(message, now_us)
         elif kind is Batch:
             self._matched(len(message.lengths) // 4, spent_ns)
-            self._taken_up(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
+            self._record_age(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
         elif kind is Publications:
-            self._taken_up(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
+            self._record_age(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
         elif kind is Result:
             count = sum([run.count for run in message.runs])
-            self._taken_up(message, count, now_us - spent_ns // 1000)
+            self._record_age(message, count, now_us - spent_ns // 1000)
         elif self.answered:
             for asked_us in self.answered:
                 if self._subscribe_ack is not None:
                     self._subscribe_ack.add(max(now_us - asked_us, 0))
             self.answered.clear()
 
-    def _taken_up(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
-        """Count the age of a message's publications by one of its runs, another one each time: it may have a
-        thousand."""
+    def _record_age(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
+        """Record the age of a message's publications. Samples one run in rotation, as a message can have a thousand."""
         self._messages += 1
         if self._age is not None and message.runs:
             run = message.runs[self._messages % len(message.runs)]
@@ -111,29 +107,29 @@ class Measures:
         self._match_ns = (min(least, each_ns), max(most, each_ns))
 
     def _delivered(self, message: Deliver, now_us: int) -> None:
-        """Count each notification with the age of its publication. Clocks of two nodes may differ: never below 0."""
+        """Record the latency of each notification, clamped at 0 because the clocks of two machines can differ."""
         if self._delay is None:
             return
         runs = message.runs
         if len(runs) == 1:
             self._delay.add(max(now_us - runs[0][2], 0), len(message.publication) // 4)
             return
-        if 4 * len(runs) == len(message.publication):  # one notification of each run, as from devices
+        if 4 * len(runs) == len(message.publication):  # one notification per run, typical for devices
             self._delay.add_ages(sorted(map(itemgetter(2), runs)), now_us)
             return
-        # How many notifications are of each run's publications.
+        # Count the notifications of each run.
         counts = np.bincount(columns.u32(message.run)[columns.u32(message.publication)], minlength=len(runs))
         ages = [now_us - time_us if time_us < now_us else 0 for time_us in map(itemgetter(2), runs)]
         self._delay.add_all(ages, counts.tolist())
 
     def due(self, now_ms: int) -> bool:
-        """Tell whether it is time for a report, and before it for the shell to say what it sees."""
+        """Return whether the next report is due. The shell then calls `saw` before `report`."""
         return self._reported_ms is None or now_ms - self._reported_ms >= self._interval_ms
 
-    # What is told further ------------------------------------------------------------------------------------------
+    # Reports
 
     def totals(self) -> dict[str, int]:
-        """Return what is counted here, or was seen last, by the keys of `metrics/catalogue.py`."""
+        """Return the busy time, resource usage and backlogs, keyed as in `metrics/catalogue.py`."""
         found = {
             "useful_us": self.useful_ns // 1000,
             "cpu_us": self.cpu_us,
@@ -146,13 +142,12 @@ class Measures:
         return found
 
     def histograms(self) -> dict[str, list[int]]:
-        """Return each histogram's counts, and behind them its sum in microseconds, by the keys of
-        `metrics/catalogue.py`."""
+        """Return each histogram's bucket counts followed by its sum in microseconds, keyed as in the catalogue."""
         named = ((DELAY, self._delay), (AGE, self._age), (MATCH, self._match), (SUBSCRIBE_ACK, self._subscribe_ack))
         return {metric.values[""]: histogram.state for metric, histogram in named if histogram is not None}
 
     def report(self, gauges: dict[str, int], now_ms: int) -> Report:
-        """Return what is to be reported of the interval that ends now, and begin the next."""
+        """Build the report for the interval that ends now, and start the next interval."""
         self._reported_ms = now_ms
         match_ns, self._match_ns = self._match_ns, None
         spread = None if match_ns is None else (round(match_ns[0]), round(match_ns[1]))
@@ -161,4 +156,4 @@ class Measures:
 
 
 HISTOGRAMS = {key: metric for metric in METRICS if metric.kind is Kind.HISTOGRAM for key in metric.values.values()}
-"""By key."""
+"""The histogram metrics, by their key in `Report.histograms`."""

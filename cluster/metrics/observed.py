@@ -1,4 +1,4 @@
-"""What the coordinator knows of the cluster at one moment: its own counts, and the last report of every slice."""
+"""The coordinator's snapshot of the cluster, and its counters of view changes, recoveries and operations."""
 
 from __future__ import annotations
 
@@ -13,34 +13,31 @@ from cluster.metrics.histogram import Histogram
 
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """A slice of the view.
-
-    incarnation: of its process. report: its last Report, None before the first. host: where it runs, "" if not known.
-    """
+    """The coordinator's latest information about one slice."""
 
     incarnation: int
     report: Report | None
+    """The slice's latest report, or None before the first."""
     host: str = ""
+    """The host that runs the slice, or "" if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """The cluster at `now_ms`, on the coordinator's monotonic clock.
-
-    epoch, sizes: of the view in force; 0 and nothing before the first. changing: an operation, a view change or a
-                  recovery is under way.
-    slices:       of the view.
-    last_done:    number and duration in ms of the last operation that was carried out; None if there was none.
-    partitions:   for each partition of the matchers, the slots of its serving copies; empty stands for one copy each.
-    """
+    """A snapshot of the cluster at `now_ms` on the coordinator's monotonic clock."""
 
     now_ms: int
     epoch: int
+    """The epoch of the current view, or 0 before the first view."""
     sizes: Mapping[str, int]
+    """The number of slices per layer; empty before the first view."""
     changing: bool
+    """Whether an operation, a view change or a recovery is in progress."""
     slices: Mapping[Peer, Slice]
     last_done: tuple[int, int] | None = None
+    """The number and the duration in ms of the last completed operation, if any."""
     partitions: tuple[tuple[int, ...], ...] = ()
+    """For each matcher partition, the slots of its serving copies. Empty means one copy per partition."""
 
 
 def _histograms() -> dict[str, Histogram]:
@@ -50,7 +47,7 @@ def _histograms() -> dict[str, Histogram]:
 
 @dataclass(slots=True)
 class Ledger:
-    """What has happened to the view since the coordinator's process began, by the keys of `metrics/catalogue.py`."""
+    """Counters and durations of view changes, recoveries and operations since the coordinator process started."""
 
     counters: Counter[str] = field(default_factory=Counter)
     histograms: dict[str, Histogram] = field(default_factory=_histograms)
@@ -58,9 +55,14 @@ class Ledger:
     def transition(
         self, phases: Mapping[str, int], groups: int, entries: int, size: int, *, committed: bool, over: bool
     ) -> None:
-        """Count a view change that has ended. over: false if the death of a slice has cut it off.
+        """Record a finished view change.
 
-        phases: milliseconds by phase. groups, entries, size: key groups, subscriptions and bytes that moved.
+        Args:
+            phases: Milliseconds spent in each phase.
+            groups: Key groups moved.
+            entries: Subscriptions moved.
+            size: Bytes moved.
+            over: False if a slice failure interrupted the view change.
         """
         self.counters["transitions_committed" if committed else "transitions_aborted"] += 1
         if committed:
@@ -71,12 +73,12 @@ class Ledger:
             self._durations("transition", phases, whole=committed)
 
     def recovery(self, phases: Mapping[str, int]) -> None:
-        """Count a recovery that has ended. phases: milliseconds by phase."""
+        """Record a finished recovery, given the milliseconds spent in each phase."""
         self.counters["recoveries"] += 1
         self._durations("recovery", phases, whole=True)
 
     def operation(self, state: str) -> None:
-        """Count an operation that has ended: done, aborted or merged into a later one."""
+        """Count a finished operation by its final state: done, aborted, or merged into a later operation."""
         self.counters[f"operations_{state}"] += 1
 
     def _durations(self, what: str, phases: Mapping[str, int], *, whole: bool) -> None:

@@ -256,7 +256,7 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
     ("web", "outline", "error"),
     [
         ("host: 0.0.0.0", "", "web.host: 0.0.0.0 is open to others and there is no TLS"),
-        ("proxies: [nginx]", "", "web.proxies: 'nginx' is no IP address"),
+        ("proxies: [nginx]", "", "web.proxies: 'nginx' is not an IP address"),
         ("embed: ['https://a; script-src *']", "", r"web.embed\[0\]"),
         ("readings: {timezone: Madrid}", "", "web.readings.timezone: 'Madrid' is no time zone"),
         ("tls: {certificate: map, key: map}", "", "web.tls: certificate .*map"),

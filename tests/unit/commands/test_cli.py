@@ -762,7 +762,7 @@ def test_stop_swap_is_not_offered_and_says_what_it_stops(admin: FakeAdmin, monke
     result = kittiwake("scale", "matchers=3", "--strategy", "stop_swap", "--no-wait")
     assert result.exit_code == 0
     (line,) = [line for line in result.stderr.splitlines() if "stop_swap" in line]
-    assert "holds changes of subscriptions back" in line
+    assert "pauses subscription changes" in line
     assert admin.asked[0][1]["strategy"] == "stop_swap"
 
 
