@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from autoscaler.decision import Decision
-from cluster.metrics.figures import Values
+from cluster.metrics.series import Values
 
 TOTAL = "decision"
 """The value of the label `trigger` for the size that was decided on."""

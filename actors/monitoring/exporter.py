@@ -33,7 +33,7 @@ from prometheus_client.registry import Collector
 from cluster.config import Metrics
 from cluster.errors import ConfigError
 from cluster.metrics import Kind
-from cluster.metrics.figures import Series
+from cluster.metrics.series import Series
 
 TOKEN_BYTES = 16
 """The shortest token that is accepted."""

@@ -48,8 +48,8 @@ from cluster.messages import (
     Peer,
     Tick,
 )
-from cluster.metrics.figures import Series, series_of
 from cluster.metrics.measures import Measures
+from cluster.metrics.series import Series, series_of
 from cluster.output.errors import OutputError
 from cluster.role import Role, make_machine
 

@@ -34,7 +34,7 @@ from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
 from cluster.errors import KittiwakeError
 from cluster.messages import Answer, Instruction, OperatorRequest
-from cluster.metrics.figures import Series, autoscaler_series
+from cluster.metrics.series import Series, autoscaler_series
 
 if TYPE_CHECKING:
     from actors.runtime.shell import Shell

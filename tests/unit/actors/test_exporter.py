@@ -25,7 +25,7 @@ from cluster.config import Config, Metrics, config_from
 from cluster.errors import ConfigError
 from cluster.messages import COORDINATOR_PEER, MATCHER, Peer
 from cluster.metrics import BY_NAME
-from cluster.metrics.figures import Series
+from cluster.metrics.series import Series
 from tests.unit.conversation import conversation
 
 TOKEN = b"0123456789abcdef0123456789abcdef"

@@ -27,10 +27,10 @@ from cluster.messages import (
     Run,
 )
 from cluster.metrics import AUTOSCALER, BY_NAME, DELAY_BUCKETS_MS, METRICS, SLICE_LABELS, Kind
-from cluster.metrics.figures import autoscaler_series, series_of
 from cluster.metrics.histogram import VECTOR, Histogram
 from cluster.metrics.measures import Measures
 from cluster.metrics.observed import Ledger
+from cluster.metrics.series import autoscaler_series, series_of
 from cluster.role import make_machine
 from cluster.wire.codec import FrameReader
 from cluster.wire.columns import UINT32, UINT64, pack

@@ -23,8 +23,8 @@ from cluster.messages import (
     Recover,
     SubscriptionChange,
 )
-from cluster.metrics.figures import series_of
 from cluster.metrics.measures import Measures
+from cluster.metrics.series import series_of
 from cluster.testing import LocalCluster
 from tests.unit.conversation import conversation
 from tests.unit.edge import Edge, publish
