@@ -55,7 +55,7 @@ def test_the_settings_are_a_file_with_all_defaults_each_explained():
     shown = run("show", "settings").stdout
     assert config_from(yaml.safe_load(shown)) == Config()
     assert yaml.safe_load(shown) == msgspec.to_builtins(Config())
-    assert re.search(r"\n  # A client whose policy is `block` .*\n(  # .*\n)*  stall_ms: 30000\n", shown)
+    assert re.search(r"\n  # A client with the `block` policy .*\n(  # .*\n)*  stall_ms: 30000\n", shown)
 
 
 def test_copies_are_whole_and_what_is_there_stays(tmp_path):
