@@ -1,40 +1,39 @@
-"""Every message between the processes of a cluster, and every event and instruction of a machine. Read this first.
+"""The messages between the cluster's processes, and the events and instructions of their state machines.
 
-    base                 what all messages have in common
-
-    ids                  layers, slots, and how clients and subscriptions are numbered
-    publications         from a publisher's connection point to the subscribers', and the acknowledgement back
-    subscriptions        changes of subscriptions, to the matchers that own them, and the confirmation back
-    relay                carries the next four between connection points, through an access point
-    valid                questions and answers about publications that stay valid for a while
-    forwarded            a client whose durable session lives at another connection point
-    broker_figures       each connection point's part of what MQTT clients find below $SYS
-    handover             a durable session moves to another connection point
+    base                 the base class of all messages
+    ids                  layer names, and the numbering of clients and subscriptions
+    publications         the data path and its acknowledgements
+    subscriptions        subscription changes and their confirmations
+    relay                the envelope for the next four, which travel between connection points
+    valid                queries for retained (valid) publications
+    forwarded            frames of a client whose durable session is at another connection point
+    broker_figures       per-connection-point statistics for MQTT's $SYS topics
+    handover             migration of durable sessions and rule state
     matched              the records that exit points write to the matched output
-    membership, reports  slices join and leave; heartbeats and measurements
-    transition           a view change, from Prepare to Retire or Abort
-    recovery             a view in which other processes have taken the place of dead ones
-    sessions             where each client is logged in, and where its durable session is kept
-    attributes           the attributes and types of recent publications
-    operators            operators' requests and their answers
-    users                who may log in, and what each user may publish and receive
-    conditions           defined conditions: their list, requests to change it, and how they run
-    events, instructions what a machine is told, and what it asks its shell to do
+    membership, reports  joining and leaving; heartbeats and metrics
+    transition           view changes, from Prepare to Retire or Abort
+    recovery             replacing failed processes
+    sessions             where each client is logged in, and where its durable session is stored
+    attributes           the attribute names and types of recent publications
+    operators            operator requests and replies
+    users                distribution of users and permissions
+    conditions           distribution and control of defined conditions
+    events, instructions the inputs and outputs of state machines
 
-Import them from `cluster.messages`. A new message also goes into the union at the end of its file.
+Import them from `cluster.messages`. Add a new message to the union at the end of its file.
 
-The way of a publication, and what each hop adds:
+The path of a publication, and what each hop adds:
 
-    client   --Publish frame-->   connection point   its session, the time, the publisher's name
-             --Publications-->    access point       epoch, the matchers that must answer, exit point, sequences
-             --Batch-->           every matcher      which subscriptions of its share match
-             --Result-->          exit point         joined over the matchers, in order, once
-             --Deliver-->         connection points of the subscribers
+    client   --Publish frame-->   connection point   session, acceptance time, publisher name
+             --Publications-->    access point       epoch, expected matchers, exit point, sequence numbers
+             --Batch-->           every matcher      the matching subscriptions in its partition
+             --Result-->          exit point         merges the results, orders and deduplicates
+             --Deliver-->         the subscribers' connection points
              --Notify frame-->    subscriber
 
-and back: Delivered (connection point -> exit point, a run is in the subscribers' queues), Acknowledge (exit point ->
-the publisher's connection point), Acknowledged frame. A subscription goes ChangeSubscriptions -> ApplyChanges ->
-Applied -> Changed, along the same lanes, so that it keeps its place among the publications of its client.
+Acknowledgements return as Delivered (to the exit point), Acknowledge (to the publisher's connection point) and the
+Acknowledged frame. A subscription change travels as ChangeSubscriptions, ApplyChanges, Applied and Changed. It uses the
+same lanes as publications, so it stays in order with its client's publications.
 """
 
 from __future__ import annotations

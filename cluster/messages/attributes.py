@@ -1,5 +1,7 @@
-"""The attributes and types of recent publications: a connection point asks, through the coordinator, and one matcher
-of each copy answers. With them the connection point tells a client whether its filter can match what is published."""
+"""Messages that fetch the attribute names and types of recent publications from the matchers.
+
+A connection point uses them to report whether a client's filter can match what is being published.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +9,11 @@ from cluster.messages.base import Message
 
 
 class AskSeen(Message, frozen=True, array_like=True, tag=93, gc=False):
-    """CP -> C -> one matcher of each copy: which attributes did recent publications have?"""
+    """Request the attributes of recent publications. The coordinator forwards it to one matcher of each copy."""
 
 
 class SeenLately(Message, frozen=True, array_like=True, tag=94, gc=False):
-    """M -> C -> the CPs that have asked. seen: `cluster.language.Seen`, as msgpack."""
+    """A matcher's reply to AskSeen, forwarded by the coordinator. `seen` is a `cluster.language.Seen` in msgpack."""
 
     seen: bytes
 

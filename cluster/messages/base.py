@@ -1,4 +1,4 @@
-"""What all messages between roles have in common."""
+"""The base class of messages between the cluster's processes."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ import msgspec
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, tag_field="message", gc=False):
-    """The base of all messages between roles; a message travels alone in one lane frame."""
+    """A message between two processes of the cluster. Each is sent in its own lane frame."""

@@ -1,4 +1,4 @@
-"""Connection points ask each other for their parts of what MQTT clients find below `$SYS`; both travel in a Relay."""
+"""Relayed messages with which connection points collect each other's statistics for MQTT's `$SYS` topics."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import msgspec
 
 
 class AskBrokerFigures(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=40, gc=False):
-    """The receiver is to answer with BrokerFigures."""
+    """Request another connection point's `$SYS` statistics."""
 
 
 class BrokerFigures(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=41, gc=False):
-    """The sender's own figures, by their topics behind `$SYS/broker/`."""
+    """One connection point's statistics, keyed by their topic under `$SYS/broker/`."""
 
     figures: dict[str, int]
 

@@ -1,4 +1,4 @@
-"""Events: what the shell tells its machine."""
+"""Events: the inputs that a shell passes to its state machine."""
 
 from __future__ import annotations
 
@@ -8,61 +8,60 @@ from cluster.messages.ids import Peer
 
 
 class Received(NamedTuple):
-    """A message came on the lane from `peer`."""
+    """A message arrived from `peer`."""
 
     peer: Peer
     message: Any
 
 
 class LaneUp(NamedTuple):
-    """The lane to `peer` is connected; messages sent before were kept."""
+    """The lane to `peer` is connected. Messages sent while it was down were buffered."""
 
     peer: Peer
 
 
 class LaneDown(NamedTuple):
-    """The lane to `peer` has no connection at the moment; what is sent is kept until it has."""
+    """The lane to `peer` is disconnected. Outgoing messages are buffered until it reconnects."""
 
     peer: Peer
 
 
 class ClientConnected(NamedTuple):
-    """A socket was accepted. `connection` is the shell's number for it, never reused.
-
-    address:          the client's, without the port; "" if it is not known.
-    certificate_name: the name in the certificate that the client has shown; "" without one.
-    protocol:         what it speaks: "" our own frames, "mqtt" MQTT 3.1.1 or 5.
-    """
+    """A client connection was accepted."""
 
     connection: int
+    """The shell's id for the connection, which is never reused."""
     address: str = ""
+    """The client's IP address, or "" if unknown."""
     certificate_name: str = ""
+    """The name in the client's TLS certificate, or "" without one."""
     protocol: str = ""
+    """Empty for the native protocol, or "mqtt" for MQTT 3.1.1 and 5."""
 
 
 class HandshakeFailed(NamedTuple):
-    """A connection has ended before it could be told as ClientConnected: no TLS was agreed on. address: as there."""
+    """A client's TLS handshake failed, so there is no ClientConnected event for this connection."""
 
     address: str
     reason: str
 
 
 class FilterParsed(NamedTuple):
-    """The answer to ParseFilter. result: what the task has returned; None if it could not be run."""
+    """The reply to ParseFilter, with the task's return value, or None if the task could not run."""
 
     user: str
     result: Any
 
 
 class Authenticated(NamedTuple):
-    """The answer to Authenticate. result: as `cluster/users/gate.py` describes it for this kind of check."""
+    """The reply to Authenticate. `cluster/users/gate.py` defines the result type for each kind of check."""
 
     connection: int
     result: Any
 
 
 class ClientBytes(NamedTuple):
-    """Bytes from a client's socket, as they came. `now_us`: microseconds since 1970, a label only."""
+    """Raw bytes read from a client's socket. `now_us` (Unix microseconds) is used only as a timestamp."""
 
     connection: int
     data: bytes
@@ -70,50 +69,48 @@ class ClientBytes(NamedTuple):
 
 
 class ClientReads(NamedTuple):
-    """Bytes from the sockets of several clients; the same as each of these events in turn, at less cost."""
+    """A batch of ClientBytes events, which is cheaper to handle than the same events one by one."""
 
     reads: list[ClientBytes]
 
 
 class ClientClosed(NamedTuple):
-    """The socket is gone, whoever closed it."""
+    """A client's socket was closed by either side."""
 
     connection: int
 
 
 class ClientFull(NamedTuple):
-    """Bytes for the client pile up, as it does not read. The machine should write nothing more until ClientFree."""
+    """A client's write buffer is full. The state machine should stop writing to it until ClientFree."""
 
     connection: int
 
 
 class ClientFree(NamedTuple):
-    """The client has read most of what had piled up: the machine may write again."""
+    """A client's write buffer has drained, so the state machine may write to it again."""
 
     connection: int
 
 
 class Tick(NamedTuple):
-    """Time passes: milliseconds on a monotonic clock, about every 50 ms."""
+    """A timer event, about every 50 ms, with the time on a monotonic clock."""
 
     now_ms: int
 
 
 class Drained(NamedTuple):
-    """The machine has got everything that had arrived: it should send what it has gathered, so batches end here.
-
-    rested: whether the pause that an `Again(rest=True)` asked for is over.
-    """
+    """No more input is pending, so the state machine should flush its batches."""
 
     rested: bool = True
+    """Whether the pause requested by `Again(rest=True)` has elapsed."""
 
 
 class Flushed(NamedTuple):
-    """The answer to Flush: every peer has handled all messages that were sent to it before."""
+    """The reply to Flush: every peer has handled all messages sent before it."""
 
 
 class Died(NamedTuple):
-    """The process of a slice has ended; its supervisor has seen it. reason: for people."""
+    """The supervisor saw a slice's process exit. `reason` is human-readable."""
 
     peer: Peer
     incarnation: int
@@ -121,29 +118,28 @@ class Died(NamedTuple):
 
 
 class JournalRestored(NamedTuple):
-    """The first event of a connection point whose slot has a file: what an earlier incarnation has stored in it.
-
-    memory: `Recovered` of `connection_point/journal.py`. now_us: the present time, microseconds since 1970.
-    """
+    """A connection point's first event if an earlier incarnation left state on disk."""
 
     memory: Any
+    """The restored state: a `Recovered` from `connection_point/journal.py`."""
     now_us: int
+    """The current time in Unix microseconds."""
 
 
 class Stored(NamedTuple):
-    """The writes of every Store (or AppendOutput) up to this number are on disk. The numbers of these events rise."""
+    """All Store or AppendOutput instructions numbered up to `upto` are on disk. `upto` only increases."""
 
     upto: int
 
 
 class DiskFull(NamedTuple):
-    """A Store or Persist has begun to wait for disk space (True), or has been written after that (False)."""
+    """A Store or Persist started waiting for disk space (True), or completed after waiting (False)."""
 
     is_full: bool
 
 
 class NotStored(NamedTuple):
-    """The AppendOutput of this number was not written, as the disk has no room for its rows. A later one may fit."""
+    """The AppendOutput with this number failed because the disk is full. Later ones may succeed."""
 
     number: int
     rows: int
@@ -151,36 +147,35 @@ class NotStored(NamedTuple):
 
 
 class OutputMarks(NamedTuple):
-    """How far each publisher is written in the logs of all slots: the first event of an exit point that writes a
-    matched output, and the answer to ReadOutput.
+    """Each publisher's last sequence number in the matched output, across all exit points.
 
-    marks: `WrittenMarks` of the exit point's room; the exit point owns and changes them from here on.
+    This is the first event of an exit point that writes output, and the reply to ReadOutput.
     """
 
     marks: Any
+    """A `WrittenMarks` object, which the exit point now owns and may modify."""
 
 
 class OutputState(NamedTuple):
-    """What the writer of the matched output has done since this incarnation began, for the metrics.
-
-    rows, segments, bytes: committed. pending: rows that wait to be committed.
-    errors: writes that failed as the disk was full. full: whether it is full at the moment.
-    """
+    """The matched output writer's metrics since this process started. Rows, segments and bytes count committed data."""
 
     rows: int
     segments: int
     bytes: int
     errors: int
+    """Writes that failed because the disk was full."""
     full: bool
+    """Whether the disk is full now."""
     pending: int
+    """Rows not yet committed."""
 
 
 class OutputSealed(NamedTuple):
-    """The answer to SealOutput: every row of this slot is in a committed segment."""
+    """The reply to SealOutput: all of this exit point's rows are in committed segments."""
 
 
 class SpawnFailed(NamedTuple):
-    """The process of a slice could not be started. reason: for people."""
+    """A slice's process could not be started. `reason` is human-readable."""
 
     peer: Peer
     incarnation: int
@@ -188,7 +183,7 @@ class SpawnFailed(NamedTuple):
 
 
 class Loads(NamedTuple):
-    """The process of a slice is still loading and has made progress, so it gets more time to join."""
+    """A starting process has made progress loading, which extends its deadline to join."""
 
     peer: Peer
     incarnation: int

@@ -1,8 +1,8 @@
-"""An MQTT client's durable session lives at another connection point than the one that it has connected to.
+"""Messages that proxy an MQTT client to the connection point that stores its durable session (its home).
 
-MQTT can't send a client elsewhere, so the connection point that it has reached passes frames on between the client and
-that other one, its home. The pieces travel in a Relay and are numbered from 0 on. If one is missing, as an access point
-has died, the connection ends and the client connects again.
+MQTT clients cannot be redirected, so the connection point that accepted the client forwards frames in both directions.
+Each chunk travels in a Relay and has a sequence number `place`, from 0. If an access point fails and a chunk is lost,
+the connection is closed and the client reconnects.
 """
 
 from __future__ import annotations
@@ -11,21 +11,21 @@ import msgspec
 
 
 class ClientSaid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=19, gc=False):
-    """Frames of the client. client: the sender's number of its connection. ended: nothing follows.
-
-    address, certificate_name: as in ClientConnected; with the first piece.
-    """
+    """Frames forwarded from a client to the connection point that stores its durable session."""
 
     client: int
+    """The connection's id at the forwarding connection point."""
     place: int
     data: bytes
     ended: bool = False
+    """Whether this is the last chunk."""
     address: str = ""
+    """With `certificate_name`, as in ClientConnected. Both are set only in the first chunk."""
     certificate_name: str = ""
 
 
 class ClientTold(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
-    """Frames for the client. client: as in ClientSaid. ended: the connection is to be closed."""
+    """Frames to forward to the client of a ClientSaid stream. `ended` closes the connection."""
 
     client: int
     place: int

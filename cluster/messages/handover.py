@@ -1,8 +1,7 @@
-"""A connection point that is to leave hands its durable sessions to others: the messages between the two.
+"""Messages with which a departing connection point migrates its durable sessions to other connection points.
 
-`connection_point/session_sender.py` has the steps. A session goes in numbered pieces. Each piece travels in a Relay, is
-answered with AboutHandover, and is sent again until it is. Of other sessions only the state of their rules is handed
-over (`connection_point/fold_moves.py`).
+A session is sent in numbered chunks. Each chunk travels in a Relay and is retransmitted until AboutHandover
+acknowledges it. For non-durable sessions, only the rule state is migrated. See `connection_point/migration/`.
 """
 
 from __future__ import annotations
@@ -11,73 +10,69 @@ import msgspec
 
 
 class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=7, gc=False):
-    """The first step: open these subscriptions of the session as well, so that notifications come to both homes.
-
-    handover: the sender's number of this attempt.
-    frozen:   whether the sender takes no more notifications for the session.
-    after:    the receiver numbers the notifications that come from here on.
-    place:    the number of this piece, from 0 on. last: whether it is the last one.
-    subscriptions: (number, filter, policy, normal form) of each.
-    context:  the values of the `$names` in them.
-    """
+    """Step 1 of a session migration: open its subscriptions at the receiver, so that both sides get notifications."""
 
     handover: int
+    """The sender's id for this migration attempt."""
     client_id: str
     frozen: bool
+    """Whether the sender has stopped accepting notifications for the session."""
     after: int
+    """The position after which the receiver numbers new notifications."""
     place: int
+    """The index of this chunk, from 0."""
     last: bool
     subscriptions: list[tuple[int, str, str, bytes]]
+    """(number, filter, policy, normal form) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
+    """The values of the `$names` in the subscriptions."""
 
 
 class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
-    """The second step: the session itself. With the last piece the receiver becomes its home.
-
-    state, deliveries: as on disk; in the first piece only.
-    entries: notifications that the client has not settled, encoded as (position, entry as on disk).
-    marks:   (publisher, instance, sequence): the last publication of each that the sender has taken for the session.
-    folds:   a piece of the bytes that hold the state of its rules.
-    """
+    """Step 2 of a session migration: the stored data. After the last chunk, the receiver owns the session."""
 
     handover: int
     client_id: str
     place: int
     last: bool
     state: bytes
+    """With `deliveries`, in the on-disk format. Both are set only in the first chunk."""
     deliveries: bytes
     entries: bytes
+    """Unacknowledged notifications, encoded as (position, on-disk entry)."""
     marks: list[tuple[str, int, int]]
+    """(publisher, instance, sequence) of the last publication that the session accepted from each publisher."""
     folds: bytes = b""
+    """A chunk of the serialised rule state."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):
-    """The receiver's answer to a piece.
-
-    word: `next`     send the piece number `place`
-          `held`     the matchers have the subscriptions: the session itself can follow
-          `taken`    the connection point that says this is the session's home
-          `refused`  it is to leave itself: ask another one
-          `unknown`  it knows nothing of this attempt: begin with BringSession again
-    """
+    """The receiver's reply to a chunk of a session migration."""
 
     handover: int
     client_id: str
     word: str
+    """The status of the migration.
+
+    next     send chunk number `place`
+    held     the matchers have the subscriptions, so HandSession can follow
+    taken    the receiver now owns the session
+    refused  the receiver is also departing, so try another connection point
+    unknown  the receiver has no record of this attempt, so restart with BringSession
+    """
     place: int
 
 
 class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=10, gc=False):
-    """The session stays with the sender after all: close the subscriptions that were opened in this attempt."""
+    """Cancel a session migration: the receiver closes the subscriptions that it opened for this attempt."""
 
     handover: int
     client_id: str
 
 
 class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
-    """A piece of the state of a client's rules, from its session `former` to its session `successor`; both are keys.
-
-    offset: where the piece begins. size: of the whole state, in bytes.
+    """A chunk of a migrating client's rule state, sent from the session with key `former` to the session
+    `successor`.
     """
 
     former: int
@@ -86,11 +81,12 @@ class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     instance: int
     offset: int
     size: int
+    """The size of the whole state in bytes."""
     piece: bytes
 
 
 class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
-    """The answer to HandFolds. size: how many bytes have come; None if no such session waits for them."""
+    """The reply to HandFolds, with the number of bytes received so far, or None if no session is expecting them."""
 
     former: int
     size: int | None

@@ -1,7 +1,7 @@
-"""The names of the layers, and how slices, clients, subscriptions and views are numbered.
+"""Layer names, and the numbering of slices, clients and subscriptions.
 
-A client is `connection point slot << 32 | session`; a subscription is `client << 20 | the client's number of it`. A
-client fits 43 bits (slots below 2048), a subscription 63.
+A client key is `connection point slot << 32 | session`, and fits in 43 bits because slots are below 2048. A
+subscription id is `client key << 20 | the client's subscription number`, and fits in 63 bits.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ SubscriptionId = NewType("SubscriptionId", int)
 Epoch = NewType("Epoch", int)
 
 SUBSCRIPTION_BITS = 20
-"""A client's own number of a subscription fits in this many bits; the cluster's id has the client's key above them."""
+"""Bits of a subscription id that hold the client's subscription number. The client key is in the higher bits."""
 SUBSCRIPTION_MASK = (1 << SUBSCRIPTION_BITS) - 1
 SESSION_BITS = 32
-"""The number of a session at its connection point fits in this many bits; a client's key has the slot above them."""
+"""Bits of a client key that hold the session number. The connection point's slot is in the higher bits."""
 SESSION_MASK = (1 << SESSION_BITS) - 1
 NUMBER_BITS = 40
-"""What one incarnation numbers (changes, tokens, questions) fits in this many bits; see `first_number`."""
+"""Bits available to one incarnation for numbering its changes, tokens and queries. See `first_number`."""
 
 CONNECTION_POINT = "connection_point"
 ACCESS_POINT = "access_point"
@@ -27,12 +27,12 @@ MATCHER = "matcher"
 EXIT_POINT = "exit_point"
 COORDINATOR = "coordinator"
 OPERATOR = "operator"
-"""Those who call the coordinator to ask; they have no place in a view."""
+"""The pseudo-layer of administrative callers, which are not part of the view."""
 DATA_LAYERS = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
 
 
 class Peer(NamedTuple):
-    """A slice: a slot of a layer. The lane to it knows which incarnation plays it."""
+    """The address of a slice: its layer and slot, regardless of which incarnation currently runs there."""
 
     layer: str
     slot: int
@@ -45,20 +45,20 @@ COORDINATOR_PEER = Peer(COORDINATOR, 0)
 
 
 def first_number(incarnation: int) -> int:
-    """Return the number with which an incarnation begins: higher than any that an earlier one of its slot has given."""
+    """Return an incarnation's first id number, which exceeds all numbers used by earlier incarnations of its slot."""
     return incarnation << NUMBER_BITS
 
 
 def client_key(slot: int, session: int) -> ClientKey:
-    """Return the id of a client from its connection point's slot and its session there."""
+    """Return a client's cluster-wide key, given its connection point's slot and its session number."""
     return ClientKey(slot << SESSION_BITS | session)
 
 
 def slot_of(client: int) -> int:
-    """Return the slot of the connection point that holds the client."""
+    """Return the slot of the client's connection point."""
     return client >> SESSION_BITS
 
 
 def subscription_id(client: ClientKey, number: int) -> SubscriptionId:
-    """Return the cluster's id of the client's subscription `number`."""
+    """Return the cluster-wide id of the client's subscription `number`."""
     return SubscriptionId(client << SUBSCRIPTION_BITS | number)

@@ -1,4 +1,4 @@
-"""Instructions: what a machine asks its shell to do. The shell follows them in order."""
+"""Instructions: the outputs of a state machine, which its shell executes in order."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from cluster.messages.membership import Member
 
 
 class Send(NamedTuple):
-    """Put the message on the lane to `peer`."""
+    """Send the message to `peer`."""
 
     peer: Peer
     message: Message
 
 
 class Broadcast(NamedTuple):
-    """Put the message on the lane to each peer; it is encoded once."""
+    """Send the message to each peer, encoding it only once."""
 
     peers: tuple[Peer, ...]
     message: Message
 
 
 class Connect(NamedTuple):
-    """Keep a lane to this member. A lane to an older incarnation of its slot ends."""
+    """Maintain a lane to this member, and close any lane to an older incarnation of its slot."""
 
     member: Member
 
@@ -38,40 +38,42 @@ class SendClient(NamedTuple):
 
 
 class CloseClient(NamedTuple):
-    """Close the socket after what was written has gone out."""
+    """Close the client's socket after flushing pending writes."""
 
     connection: int
 
 
 class PauseClient(NamedTuple):
-    """Read no more from the client's socket until ResumeClient; what was read already may still come."""
+    """Stop reading from the client's socket until ResumeClient. Bytes already read may still arrive."""
 
     connection: int
 
 
 class ResumeClient(NamedTuple):
-    """Read from the client's socket again."""
+    """Resume reading from the client's socket."""
 
     connection: int
 
 
 class ParseFilter(NamedTuple):
-    """Run a user's task (`connection_point/filter_task.py`) outside the event loop, and answer with FilterParsed."""
+    """Run a user's filter-parsing task outside the event loop, and reply with FilterParsed."""
 
     user: str
     task: Any
 
 
 class Authenticate(NamedTuple):
-    """Check what a client has shown to log in, away from the machine as it takes long or asks another service; answer
-    Authenticated. check: one of the kinds in `cluster/users/gate.py`."""
+    """Verify a client's credentials outside the state machine, and reply with Authenticated.
+
+    `check` is one of the slow or remote checks defined in `cluster/users/gate.py`.
+    """
 
     connection: int
     check: Any
 
 
 class Log(NamedTuple):
-    """Write a line to the log, for operators."""
+    """Write a line to the operator's log."""
 
     text: str
 
@@ -81,52 +83,49 @@ class ServeClients(NamedTuple):
 
 
 class RestAccepting(NamedTuple):
-    """Accept no connections of clients for so long; those who connect meanwhile wait. Pauses add up."""
+    """Stop accepting client connections for this long. New connections wait, and successive pauses add up."""
 
     milliseconds: float
 
 
 class Again(NamedTuple):
-    """Send Drained once more, after other events had their turn: the machine has more work than fits into one turn.
-
-    rest: wait before that for as long as this turn has taken, so that long work leaves half of the core to others.
-    """
+    """Send another Drained event after pending events, because the state machine has unfinished work."""
 
     rest: bool = False
+    """Whether to first pause for as long as this turn took, which limits long work to half a core."""
 
 
 class Disconnect(NamedTuple):
-    """End the lane to this member, drop the messages on it, and answer LaneDown. A lane to a newer incarnation
-    stays."""
+    """Close the lane to this incarnation, discard its buffered messages, and reply with LaneDown."""
 
     member: Member
 
 
 class Flush(NamedTuple):
-    """Answer Flushed as soon as every peer has handled all messages sent to it so far."""
+    """Reply with Flushed once every peer has handled all messages sent to it so far."""
 
 
 class Spawn(NamedTuple):
-    """Start a process for this slice; it sends Join when it is up.
-
-    client_address: of a connection point, the `host:port` to listen on for clients, as its former incarnation did,
-                    and after a space that for MQTT clients, if it had one; "" for any.
-    """
+    """Start a process for this slice. The process sends Join when it is ready."""
 
     peer: Peer
     incarnation: int
     client_address: str = ""
+    """For a restarted connection point, its previous `host:port`, then a space and its MQTT address if it had one.
+
+    Empty allows any address.
+    """
 
 
 class Stop(NamedTuple):
-    """End the process of this slice, if there is one."""
+    """Stop this slice's process, if it is running."""
 
     peer: Peer
     incarnation: int
 
 
 class Kill(NamedTuple):
-    """Kill the process of this slice, which does not answer and may be dead already. host, pid: where it runs."""
+    """Kill the process of an unresponsive slice, which may already be dead."""
 
     peer: Peer
     incarnation: int
@@ -135,20 +134,18 @@ class Kill(NamedTuple):
 
 
 class Persist(NamedTuple):
-    """Write the coordinator's memory to disk, and follow no later instruction before it is there.
-
-    memory: replaces the former one. entry: (number, document) of an operation for the history, None for no change
-            there.
-    """
+    """Durably save the coordinator's state before executing any later instruction."""
 
     memory: bytes
+    """The serialised state, which replaces the previous one."""
     entry: tuple[int, bytes] | None
+    """(number, document) of an operation to write to the history, or None."""
 
 
 class Store(NamedTuple):
-    """Write to the connection point's file, all of this or nothing, in the order of the numbers; then answer Stored.
+    """Atomically apply `writes` to the connection point's database, in order of `number`, and reply with Stored.
 
-    writes: those of `connection_point/journal.py`.
+    `connection_point/journal.py` defines the write operations.
     """
 
     number: int
@@ -156,36 +153,32 @@ class Store(NamedTuple):
 
 
 class AppendOutput(NamedTuple):
-    """Write these rows to the slot's log of matched output, before any instruction behind this one is followed: they
-    must survive the process.
-
-    number: rises by one. Without room on the disk nothing is written, and the answer is NotStored.
-    sync:   have them on the disk itself soon, and then answer Stored.
-    """
+    """Append rows to the matched output's log before executing later instructions, so they survive a process crash."""
 
     number: int
+    """Increases by one per append. If the disk is full, nothing is written and NotStored reports this number."""
     matched: Matched
     sync: bool
+    """Whether to sync the rows to disk soon and then reply with Stored."""
 
 
 class NameOutputClients(NamedTuple):
-    """Write the ids of these clients to the matched output, for the rows that have their numbers; see NameClients."""
+    """Write the mapping from client keys to client ids to the matched output. See NameClients."""
 
     names: list[tuple[int, str]]
     ended: list[int]
 
 
 class ReadOutput(NamedTuple):
-    """Bring this slot's log to disk, then answer OutputMarks: how far publishers are written in the logs of all
-    slots."""
+    """Sync this exit point's output log to disk, then reply with OutputMarks."""
 
 
 class SealOutput(NamedTuple):
-    """Commit all rows of this slot in segments, and answer OutputSealed. The machine writes nothing after this."""
+    """Commit all of this exit point's rows to segments, and reply with OutputSealed. No writes may follow."""
 
 
 class AdoptOutput(NamedTuple):
-    """Commit the rows that slots other than these have left in their logs, unless a process still writes there."""
+    """Commit the rows left in the logs of exit points not listed in `slots`, unless a process still writes there."""
 
     slots: tuple[int, ...]
 

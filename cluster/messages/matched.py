@@ -1,4 +1,4 @@
-"""The record that an exit point writes to the matched output for each batch that it has released."""
+"""The record that an exit point writes to the matched output for each released batch."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class MatcherHits(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one matcher found in a batch, columns as in messages.Result."""
+    """One matcher's matches in a batch, in the columns of the Result message."""
 
     matched: bytes
     notifications: bytes
@@ -18,28 +18,23 @@ class MatcherHits(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MatchedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A run, as in messages.Run.
-
-    skipped:      how many of its first publications were released before, and are no rows of this record.
-    published_us: by the publisher's clock, microseconds since 1970; 0 if it did not say.
-    since:        the publisher's publications from this sequence up to the first one of this record matched nothing,
-                  and so have no record; 0 if that is not known.
-    settled:      the publisher sends none at or below this sequence again.
-    """
+    """A run of consecutive publications from one publisher, as stored in the matched output. See Run."""
 
     publisher: str
     instance: int
     first_sequence: int
     count: int
     skipped: int
+    """The number of leading publications that were released earlier and have no rows in this record."""
     time_us: int
     published_us: int
     since: int = 0
+    """The publications from this sequence number up to this run matched nothing and have no record. 0 if unknown."""
     settled: int = 0
 
 
 class Matched(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Publications of one batch, released in the order of their rows. rows: how many there are, at least one."""
+    """The released publications of one batch, in release order. `rows` is their number, at least 1."""
 
     epoch: int
     rows: int

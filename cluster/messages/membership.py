@@ -1,5 +1,4 @@
-"""How the process of a slice joins the cluster, serves its first view, and leaves; view changes are in
-`transition.py`."""
+"""Messages with which a process joins the cluster, starts serving and leaves. See also `transition.py`."""
 
 from __future__ import annotations
 
@@ -10,24 +9,22 @@ from cluster.messages.ids import Peer
 
 
 class Join(Message, frozen=True, array_like=True, tag=20, gc=False):
-    """Any role -> C, first message on the lane: here I am. `address`: host and port that peers dial.
-
-    client_address: where clients connect, "" but for connection points. pid: for the operator.
-    metrics_address: where its metrics are to be had, `host:port`; "" for nowhere. mqtt_address: where MQTT clients
-    connect, likewise.
-    """
+    """A slice's first message to the coordinator, with the host and port at which other slices can connect to it."""
 
     incarnation: int
     host: str
     port: int
     client_address: str
+    """The address for SDK clients. Empty except for connection points."""
     pid: int
     metrics_address: str = ""
+    """The `host:port` of the metrics endpoint, or ""."""
     mqtt_address: str = ""
+    """The `host:port` for MQTT clients, or ""."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A slice of the view and where the incarnation that plays it listens."""
+    """A slice in the view, with its current incarnation and listening address."""
 
     layer: str
     slot: int
@@ -37,66 +34,62 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def peer(self) -> Peer:
-        """Whose place this is."""
         return Peer(self.layer, self.slot)
 
 
 class Install(Message, frozen=True, array_like=True, tag=21, gc=False):
-    """C -> every role: the view to serve. `owners`: for each copy and key group, the slot that owns it; uint16."""
+    """Coordinator to all slices: serve this view."""
 
     epoch: int
     members: list[Member]
     owners: bytes
+    """uint16 per matcher copy and key group: the slot of the matcher that owns the group."""
 
 
 class Installed(Message, frozen=True, array_like=True, tag=22, gc=False):
-    """Any role -> C: the lanes of this epoch are up, the role serves."""
+    """Slice to coordinator: all lanes of this epoch are connected, and the slice is serving."""
 
     epoch: int
 
 
 class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
-    """C -> CP: every role serves the epoch; let clients in."""
+    """Coordinator to connection points: all slices are serving this epoch, so start accepting clients."""
 
     epoch: int
 
 
 class Left(Message, frozen=True, array_like=True, tag=60, gc=False):
-    """Role that is not in the view any more -> C: all I had to send is delivered, and I can be stopped."""
+    """Removed slice to coordinator: all its messages are delivered, so it can be stopped."""
 
 
 class Gone(Message, frozen=True, array_like=True, tag=61, gc=False):
-    """C -> every role: this process has ended; end your lane to it."""
+    """Coordinator to all slices: this process has exited, so close the lane to it."""
 
     member: Member
 
 
 class MoveClients(Message, frozen=True, array_like=True, tag=62, gc=False):
-    """C -> a CP that is to leave: accept no new clients, and ask the present ones to move to one of these addresses.
-
-    number: of this request; answers repeat it. Serve takes the request back, so that answers to an older one may still
-            come when a new one is made.
-    """
+    """Coordinator to a departing connection point: refuse new clients, and redirect existing ones to `addresses`."""
 
     addresses: list[str]
     number: int
+    """The request id, echoed in replies. Serve cancels the request, so replies to an older one can arrive late."""
 
 
 class Emptied(Message, frozen=True, array_like=True, tag=63, gc=False):
-    """CP -> C: after MoveClients, no client is left."""
+    """Connection point to coordinator, after MoveClients: no clients remain."""
 
     number: int
 
 
 class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
-    """CP -> C: after MoveClients, a client has subscribed elsewhere, and waits for notifications on their way to
-    here."""
+    """Connection point to coordinator: a client has resubscribed elsewhere and awaits its in-flight notifications."""
 
     number: int
 
 
 class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
-    """C -> CP: the cluster stops; say Bye to the clients."""
+    """Coordinator to connection points: the cluster is shutting down, so send Bye to all clients."""
 
 
 MembershipMessage = Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain

@@ -1,4 +1,4 @@
-"""What operators ask the coordinator, and what it asks connection points on their behalf."""
+"""Operator requests to the coordinator, and the queries that it sends to connection points to answer them."""
 
 from __future__ import annotations
 
@@ -6,67 +6,62 @@ from cluster.messages.base import Message
 
 
 class StatusRequest(Message, frozen=True, array_like=True, tag=28, gc=False):
-    """Operator -> C: what is the state of the cluster?"""
+    """Operator to coordinator: request the cluster's status."""
 
 
 class Status(Message, frozen=True, array_like=True, tag=29, gc=False):
-    """C -> operator: a JSON document, for people and scripts."""
+    """Coordinator to operator: the cluster's status as JSON."""
 
     document: bytes
 
 
 class OperatorRequest(Message, frozen=True, array_like=True, tag=64, gc=False):
-    """Operator -> C: a command with a JSON document of arguments.
-
-    command: scale, plan, abort, transitions, busiest, autoscaler, users, why or clients.
-    """
+    """Operator to coordinator: a command with JSON arguments."""
 
     command: str
+    """One of scale, plan, abort, transitions, busiest, autoscaler, users, why and clients."""
     arguments: bytes
 
 
 class Answer(Message, frozen=True, array_like=True, tag=65, gc=False):
-    """C -> operator: a JSON document, or why not."""
+    """Coordinator to operator: the JSON result of a command, or an error message."""
 
     document: bytes
     error: str
 
 
 class Explain(Message, frozen=True, array_like=True, tag=90, gc=False):
-    """C -> CP: what do you know of this subscription, of this publisher, and of what became of its publication?
-
-    question:          the coordinator's number of it, echoed.
-    client, number:    whose subscription, and the client's own number of it.
-    publisher:         a client id, "" if no publication is asked about; sequence: its number of the publication.
-    """
+    """Coordinator to connection point: report on a subscription and, optionally, on the fate of one publication."""
 
     question: int
+    """The query id, echoed in the reply."""
     client: int
     number: int
+    """The client's subscription number."""
     publisher: str
+    """With `sequence`, identifies the publication. Empty if the query is only about the subscription."""
     sequence: int
 
 
 class ListClients(Message, frozen=True, array_like=True, tag=120, gc=False):
-    """C -> CP: of your clients whose id begins with `prefix`, which are the first `top` in this order?
-
-    question: the coordinator's number of it, echoed. order: waiting, dropped, rate or name.
-    """
+    """Coordinator to connection point: list the first `top` clients whose id starts with `prefix`."""
 
     question: int
+    """The query id, echoed in the reply."""
     prefix: str
     order: str
+    """The sort order: waiting, dropped, rate or name."""
     top: int
 
 
 class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
-    """C -> CP: what does each user use of you? question: the coordinator's number of it, echoed."""
+    """Coordinator to connection point: report each user's resource usage. `question` is the query id."""
 
     question: int
 
 
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
-    """CP -> C: a JSON document, see `why.py` and `client_list.py`."""
+    """Connection point to coordinator: the JSON reply to Explain, ListClients or ListUsage."""
 
     question: int
     document: bytes

@@ -1,8 +1,8 @@
-"""The way of a publication, from the publisher's connection point to the subscribers', and back.
+"""The data path: messages from the publisher's connection point to the subscribers', and acknowledgements back.
 
-A *run* is some consecutive publications of one publisher that came in one frame. Work in Python is done per run
-and per batch; what belongs to single publications sits in columns: little-endian arrays inside `bytes`
-(`columns.py`). A publication's own bytes pass through untouched; only matchers read them.
+A run is a group of consecutive publications that one publisher sent in one frame. Python code works per run and per
+batch. Per-publication data is stored in columns, which are little-endian arrays inside `bytes` (`wire/columns.py`). A
+publication's own bytes pass through unchanged, and only matchers parse them.
 """
 
 from __future__ import annotations
@@ -14,36 +14,33 @@ from cluster.messages.subscriptions import GroupMember
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Consecutive publications of one publisher.
-
-    instance: a number for each start of the publishing program; with publisher and sequence it names a publication.
-    client:   who published, for the acknowledgement.
-    time_us:  when the connection point took them in, microseconds since 1970.
-    stored:   the acknowledgement waits until what matches is in the matched output, and that on disk.
-    published_us: when they were published, by the publisher's clock; 0 if it did not say.
-    settled:  the publisher sends none at or below this sequence again: it knows that they are acknowledged.
-    can_wait: nobody waits for the acknowledgement, so it may come a tick late: a device's reading of QoS 0.
-    """
+    """Consecutive publications from one publisher."""
 
     publisher: str
     instance: int
+    """Distinguishes restarts of the publisher. (publisher, instance, sequence) identifies a publication."""
     client: int
+    """The publisher's client key, used to route the acknowledgement."""
     first_sequence: int
     count: int
     time_us: int
+    """When the connection point accepted the run, in Unix microseconds."""
     stored: bool = False
+    """Whether the acknowledgement waits until the matching publications are on disk in the matched output."""
     published_us: int = 0
+    """Publication time on the publisher's clock, or 0 if not given."""
     settled: int = 0
+    """The publisher has received acknowledgements up to this sequence number, and will not retransmit those."""
     can_wait: bool = False
+    """Whether the acknowledgement may be delayed by a tick because nobody waits for it, as with QoS 0."""
 
     @property
     def last_sequence(self) -> int:
-        """The last publication's."""
         return self.first_sequence + self.count - 1
 
 
 class Publications(Message, frozen=True, array_like=True, tag=1, gc=False):
-    """CP -> AP. `lengths`: uint32 per publication of all runs in order, its bytes in `payload`."""
+    """Connection point to access point: accepted publications. `lengths` holds each one's size as a uint32."""
 
     runs: list[Run]
     lengths: bytes
@@ -51,117 +48,111 @@ class Publications(Message, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc=False):
-    """AP -> every matcher in `expect`, one encoding for all. Never cut or merged on its way.
-
-    sequence:        of the first publication, dense per access point and incarnation.
-    exit_points:     per run, the slot that joins the answers.
-    exit_sequences:  per run, the sequence of its first publication, dense per (access point incarnation, exit point).
-    copy:            which copy of the matchers answers, as an index into `View.copies`.
-    """
+    """Access point to each matcher in `expect`: publications to match. A batch is never split or merged in transit."""
 
     epoch: int
     expect: list[int]
     sequence: int
+    """Sequence number of the first publication, without gaps per access point incarnation."""
     runs: list[Run]
     exit_points: list[int]
+    """For each run, the slot of the exit point that merges its results."""
     exit_sequences: list[int]
+    """For each run, its first sequence number in the gapless stream from this access point to that exit point."""
     lengths: bytes
     payload: bytes
     copy: int = 0
+    """The copy of the matcher layer that handles the batch, as an index into `View.copies`."""
 
 
 class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, gc=False):
-    """Matcher -> EP: what one matcher found in the runs of one batch that this exit point joins.
+    """Matcher to exit point: the matches for those runs of a batch that are assigned to this exit point.
 
-    Without a hit it is sent all the same: it moves the matcher's watermark for the access point.
-
-    sequence:      the exit sequence of the first publication; the runs are dense from there.
-    rejected:      (publication, reason) of those that are not well-formed; the same at every matcher.
-    matched:       uint32, which publications (counted through the runs) have hits, ascending. Of one matcher, where
-                   everything is written to the output: all that are well-formed (`routing.teller_of`).
-    notifications: uint32 per matched publication, how many clients it is for; 0 for one without hits.
-    clients:       uint64 per notification, ascending within a publication.
-    matches:       uint32 per notification, how many of `numbers` are its own.
-    numbers:       uint32 per hit, the client's number of a subscription that matches.
-    lengths, payload: of the matched publications.
-    members:       the shared subscriptions among the batch's hits; None if there are none.
+    It is sent even without matches, because it advances the matcher's watermark for the access point.
     """
 
     epoch: int
     expect: list[int]
     access_point: int
     sequence: int
+    """The exit sequence number of the first publication. The runs continue from it without gaps."""
     runs: list[Run]
     rejected: list[tuple[int, str]]
+    """(index, reason) of malformed publications. All matchers report the same ones."""
     matched: bytes
+    """Ascending uint32 indices of the publications with matches, counted across the runs.
+
+    With `output.all`, one designated matcher lists every well-formed publication.
+    """
     notifications: bytes
+    """uint32 per listed publication: the number of clients that receive it."""
     clients: bytes
+    """uint64 client key per notification, ascending within a publication."""
     matches: bytes
+    """uint32 per notification: the count of its entries in `numbers`."""
     numbers: bytes
+    """uint32 per match: the client's subscription number."""
     lengths: bytes
+    """uint32 per listed publication: its size in `payload`."""
     payload: bytes
     members: dict[int, GroupMember] | None = None
+    """The shared subscriptions among the matches, or None."""
 
 
 class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
-    """EP -> CP: notifications for clients of this connection point, sorted by client, then in delivery order.
-
-    runs:        (publisher, instance, time_us, token); the token comes back in Delivered.
-    run, sequence, lengths, payload: per publication in this message: index into runs (uint32), the publisher's
-                 number (uint64), bytes (uint32). Some may be for clients of other connection points only.
-    sessions:    uint32 per client that gets something; notifications: uint32 per client, how many.
-    publication: uint32 per notification, an index into the publications.
-    matches:     uint32 per notification, how many of `numbers` are its own.
-    numbers:     uint32 per hit, the client's number of a subscription that matches.
-    can_wait:    all runs can, so Delivered may be put off until the next tick.
-    """
+    """Exit point to connection point: notifications for its clients, sorted by client and then by delivery order."""
 
     runs: list[tuple[str, int, int, int]]
+    """(publisher, instance, time_us, token) of each run. Delivered returns the token."""
     run: bytes
+    """uint32 per publication: an index into `runs`. Some publications may be only for other connection points."""
     sequence: bytes
+    """uint64 per publication: the publisher's sequence number."""
     lengths: bytes
+    """uint32 per publication: its size in `payload`."""
     payload: bytes
     sessions: bytes
+    """uint32 session number of each receiving client."""
     notifications: bytes
+    """uint32 per receiving client: its number of notifications."""
     publication: bytes
+    """uint32 per notification: the index of its publication."""
     matches: bytes
+    """uint32 per notification: the count of its entries in `numbers`."""
     numbers: bytes
+    """uint32 per match: the client's subscription number."""
     can_wait: bool = False
+    """Whether all runs have `can_wait`, so that Delivered may be delayed until the next tick."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):
-    """CP -> EP: all notifications of these runs are in their subscribers' queues, or were dropped by a queue's
-    policy."""
+    """Connection point to exit point: all notifications of these runs are queued, or dropped by a queue policy."""
 
     tokens: list[int]
 
 
 class Acknowledge(Message, frozen=True, array_like=True, tag=6, gc=False):
-    """EP -> CP of the publishers: these publications are done.
-
-    acknowledgements: (client, upto, rejected), of each client: all up to the sequence `upto` are done, and those of
-                      `rejected`, with (sequence, reason), were not well-formed.
-    outcomes: for each acknowledgement, how many of its publications had matches, were not well-formed, and were
-              doubles.
-    since:    the epoch of the last Recover that the exit point has heard, or of the view that it began with. The
-              connection point ignores an acknowledgement from before its own last Recover, as the publications are sent
-              again: a client that was told could subscribe after it and still get a publication that it knows to be
-                     done.
-    """
+    """Exit point to the publishers' connection point: these publications are fully processed."""
 
     acknowledgements: list[tuple[int, int, list[tuple[int, str]]]]
+    """Per client: (client key, last processed sequence number, [(sequence, reason) of malformed publications])."""
     outcomes: list[tuple[int, int, int]]
+    """Per acknowledgement: the numbers of matched, malformed and duplicate publications."""
     since: int
+    """The epoch of the exit point's last Recover, or of its first view.
+
+    A connection point ignores acknowledgements older than its own last Recover, because it retransmits those
+    publications. Otherwise a client could subscribe after an acknowledgement and still receive the publication.
+    """
 
 
 class NameClients(Message, frozen=True, array_like=True, tag=11, gc=False):
-    """CP -> EPs: the ids of clients with subscriptions, for the matched output, whose rows have numbers.
-
-    names: (client, id). ended: clients whose sessions have ended; rows for them may still be on their way.
-    """
+    """Connection point to exit points: the ids of subscribing clients, because output rows store only client keys."""
 
     names: list[tuple[int, str]]
+    """(client key, client id) pairs."""
     ended: list[int]
+    """Clients whose sessions have ended. Rows for them may still be in flight."""
 
 
 PublicationMessage = Publications | Batch | Result | Deliver | Delivered | Acknowledge | NameClients

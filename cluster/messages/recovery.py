@@ -1,15 +1,14 @@
-"""A recovery: a process has died, and another incarnation of its slot has joined, or a copy stands in for it.
+"""Messages for recovering from a failed process, which a new incarnation or a matcher copy replaces.
 
-Everything on its way between the layers is dropped and sent again by the connection points. They keep publications
-until they are acknowledged, the subscriptions of their sessions, and the last sequence of each publisher that they have
-delivered, by which they know doubles.
+All messages in flight between the layers are discarded, and the connection points retransmit. To do so, they keep
+unacknowledged publications, their sessions' subscriptions, and each publisher's last delivered sequence number for
+deduplication. The coordinator drives these steps:
 
-    C -> all       Gone         of each that has died: let go of its lane
-    C -> all       Recover      the view with the new incarnations; what belongs to earlier epochs is
-                                forgotten, lanes are made                                              -> Installed
-    C -> CPs       Rebuild      the subscriptions that new matchers must hold are sent again           -> Rebuilt
-      and EPs, if they write    nothing is written any more: what each publisher has in the output is looked up
-    C -> CPs       Resume       unacknowledged publications are sent again; everything goes on
+    Gone      to all                close the lane to each failed process
+    Recover   to all                discard earlier epochs and connect to the new view       reply: Installed
+    Rebuild   to connection points  resend subscriptions to the new matchers                 reply: Rebuilt
+              to exit points        stop writing, and look up each publisher in the output   reply: Rebuilt
+    Resume    to connection points  retransmit unacknowledged publications and continue
 """
 
 from __future__ import annotations
@@ -19,21 +18,20 @@ from cluster.messages.membership import Member
 
 
 class Recover(Message, frozen=True, array_like=True, tag=70, gc=False):
-    """C -> every role: drop everything of earlier epochs, and serve this view.
-
-    replaced: (layer, slot) of the slices that have died. Other processes play them in this view, except for matchers
-              that a failover has taken out of it.
-    """
+    """Coordinator to all slices: discard all in-flight state of earlier epochs, and serve this view."""
 
     epoch: int
     members: list[Member]
     owners: bytes
     replaced: list[tuple[str, int]]
+    """(layer, slot) of the failed slices. Each has a new process, except matchers that a failover removed."""
 
 
 class Rebuild(Message, frozen=True, array_like=True, tag=71, gc=False):
-    """C -> CPs: send your subscriptions again to matchers that have lost them. C -> EPs that write a matched output:
-    look up what is in it. It is sent once all slices serve the epoch. replaced: as in Recover.
+    """Coordinator to connection points and exit points, once all slices serve the recovered epoch.
+
+    Connection points resend the subscriptions that the `replaced` matchers lost. Exit points that write a matched
+    output look up which publications it already contains.
     """
 
     epoch: int
@@ -41,19 +39,23 @@ class Rebuild(Message, frozen=True, array_like=True, tag=71, gc=False):
 
 
 class Rebuilt(Message, frozen=True, array_like=True, tag=72, gc=False):
-    """CP -> C: the matchers hold every subscription of the sessions here. EP -> C: it knows what is written."""
+    """The reply to Rebuild: the matchers have the sender's subscriptions again, or the exit point has read its
+    output.
+    """
 
     epoch: int
 
 
 class Renew(Message, frozen=True, array_like=True, tag=73, gc=False):
-    """CP -> AP, after Recover: ignore what I sent before this on this lane; I send it again."""
+    """Connection point to access point, after Recover: ignore earlier messages on this lane, which will be resent."""
 
     epoch: int
 
 
 class Resume(Message, frozen=True, array_like=True, tag=74, gc=False):
-    """C -> CP: the recovery is over; send again what is not acknowledged, and go on."""
+    """Coordinator to connection points: the recovery is over, so retransmit unacknowledged publications and
+    continue.
+    """
 
     epoch: int
 

@@ -1,4 +1,4 @@
-"""Messages from one connection point to others. There are no lanes between them, so an access point passes them on."""
+"""The envelope for messages between connection points, which have no direct lanes to each other."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from cluster.messages.valid import AboutValid
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
-    """CP -> AP -> the CPs in the slots `receivers`, of which the access point leaves out those that it has no lane to.
+    """A message that an access point forwards from the connection point in slot `sender` to those in `receivers`.
 
-    sender: the slot of the connection point that says this.
+    The access point skips receivers to which it has no lane.
     """
 
     sender: int

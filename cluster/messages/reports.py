@@ -1,4 +1,4 @@
-"""What every slice tells the coordinator regularly: that it is alive, and what it has measured."""
+"""The heartbeats and metric reports that every slice sends to the coordinator."""
 
 from __future__ import annotations
 
@@ -8,32 +8,28 @@ from cluster.messages.base import Message
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag=24, gc=False):
-    """Any role -> C, every 250 ms: alive, with the role's counters since its start."""
+    """Slice to coordinator, every 250 ms by default: a liveness signal with the slice's counters."""
 
     counters: dict[str, int]
 
 
 class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
-    """Any role -> C, every `metrics.interval_ms`: what it has measured, for the autoscaler and for people.
-
-    at_ms:      on the role's own monotonic clock.
-    counters:   totals since the role's start, and what it holds at the moment; keys as in `metrics/catalogue.py`.
-    histograms: counts since then, and behind them the sum in microseconds.
-    lanes:      (layer, slot, messages, bytes) for each peer: what the peer had not confirmed, at the lowest in this
-                interval, so that a short burst is no backlog.
-    match_ns:   the least and the most that a publication took to match in this interval; None if none was.
-    busiest:    of a matcher, the subscriptions that most hits are of, and how many of a million; see `busiest.py`.
-    node:       of the node's cores that the role may run on: for how many microseconds they have been busy together,
-                whoever kept them so, and how many they are; None if that is not known.
-    """
+    """Slice to coordinator, every `metrics.interval_ms`: metrics for the autoscaler and for operators."""
 
     at_ms: int
+    """The time on the slice's own monotonic clock."""
     counters: dict[str, int]
+    """Counter totals and current gauge values, keyed as in `metrics/catalogue.py`."""
     histograms: dict[str, list[int]]
+    """Each histogram's bucket counts, followed by its sum in microseconds."""
     lanes: list[tuple[str, int, int, int]]
+    """Per peer: (layer, slot, unacknowledged messages, bytes). Uses the interval's minimum, to ignore short bursts."""
     match_ns: tuple[int, int] | None
+    """The minimum and maximum matching time per publication in this interval, or None without publications."""
     busiest: list[tuple[int, int]] = msgspec.field(default_factory=list)
+    """Matchers only: (subscription, share of matches in parts per million) of the busiest subscriptions."""
     node: tuple[int, int] | None = None
+    """(total busy microseconds, number) of the CPU cores available to the slice, over all processes, if known."""
 
 
 ReportMessage = Heartbeat | Report

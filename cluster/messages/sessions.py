@@ -1,6 +1,6 @@
-"""Connection points tell the coordinator which clients are logged in with them, and whose durable sessions they keep.
+"""Messages that track where each client is logged in, and which connection point stores its durable session.
 
-What the coordinator does with it is explained in `cluster/coordinator/sessions.py`.
+That connection point is called the session's home. See `cluster/coordinator/sessions.py`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from cluster.messages.base import Message
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
-    """CP -> C: this client has logged in here; if it has a session at another connection point, that one is to end."""
+    """Connection point to coordinator: a client logged in, so any session that it has elsewhere must be closed."""
 
     client_id: str
     client: int
@@ -17,69 +17,61 @@ class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
 
 
 class SessionClosed(Message, frozen=True, array_like=True, tag=26, gc=False):
-    """CP -> C: this client is not logged in here any more."""
+    """Connection point to coordinator: the client is no longer logged in here."""
 
     client_id: str
     client: int
 
 
 class SessionTaken(Message, frozen=True, array_like=True, tag=27, gc=False):
-    """C -> CP: the client has logged in elsewhere, so end its session here.
-
-    same_instance: by the same program, which is told `moved`; another one is told `taken_over`.
-    """
+    """Coordinator to connection point: the client logged in elsewhere, so close its session here."""
 
     client: int
     same_instance: bool
+    """Whether the same client instance logged in. The Bye code is then `moved`, otherwise `taken_over`."""
 
 
 class DurableHomes(Message, frozen=True, array_like=True, tag=80, gc=False):
-    """CP -> C, the first message on its lane: all clients whose durable sessions this connection point keeps.
-
-    asked: clients for which it has sent FindHome, and may be about to begin a session.
-    """
+    """A connection point's first message to the coordinator: the clients whose durable sessions it stores."""
 
     client_ids: list[str]
     asked: list[str]
+    """Clients with a pending FindHome, for which the connection point may be about to create a session."""
 
 
 class FindHome(Message, frozen=True, array_like=True, tag=81, gc=False):
-    """CP -> C: which connection point keeps this client's durable session? If none does, the sender will.
-
-    connection: the sender's number of the client's connection; the answer repeats it.
-    """
+    """Ask the coordinator which connection point stores a client's durable session. If none does, the sender will."""
 
     client_id: str
     connection: int
+    """The sender's id for the client's connection, echoed in the reply."""
 
 
 class HomeFound(Message, frozen=True, array_like=True, tag=82, gc=False):
-    """C -> CP: the answer to FindHome.
-
-    home:    the connection point's slot; -1 while the coordinator cannot say.
-    address: where clients reach it, `host:port`; "" while it is not running.
-    """
+    """The coordinator's reply to FindHome."""
 
     client_id: str
     connection: int
     home: int
+    """The slot of the connection point that stores the session, or -1 if not known yet."""
     address: str
+    """That connection point's `host:port` for clients, or "" while it is not running."""
 
 
 class DurableMoved(Message, frozen=True, array_like=True, tag=84, gc=False):
-    """CP -> C: this client's durable session was handed to me. The answer is HomeFound with connection -1."""
+    """Connection point to coordinator: a durable session migrated here. The reply is HomeFound with connection -1."""
 
     client_id: str
 
 
 class DurableEnded(Message, frozen=True, array_like=True, tag=83, gc=False):
-    """CP -> C: this client's durable session, which was kept here, has ended for good."""
+    """Connection point to coordinator: this client's durable session was deleted."""
 
     client_id: str
 
 
 class ClientBegan(Message, frozen=True, array_like=True, tag=97, gc=False):
-    """CP -> C -> the home of its durable session: an MQTT client begins anew, so that session is to end."""
+    """An MQTT client made a clean start, so its durable session must be deleted. Routed via the coordinator."""
 
     client_id: str
 

@@ -1,6 +1,6 @@
-"""The way of a changed subscription to the matchers that own it, and of their answer.
+"""Messages that carry subscription changes to the matchers that own them, and confirmations back.
 
-Changes take the same lanes as publications, so that a client's publications and subscriptions keep their order.
+Changes use the same lanes as publications, which keeps a client's publications and subscription changes in order.
 """
 
 from __future__ import annotations
@@ -11,48 +11,43 @@ from cluster.messages.base import Message
 
 
 class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A client's place in a shared subscription, whose publications go to one member each.
-
-    group, name: 64-bit digests of the group's name and of the client id.
-    result_filter: the client's own filter if it may ask for results of conditions, else "".
-    result_grant: with such a filter, which results it may receive, as `Permission.result_grant` returns it.
-    """
+    """A client's membership of a shared subscription, which delivers each publication to one member."""
 
     group: int
+    """A 64-bit hash of the group name."""
     name: int
+    """A 64-bit hash of the client id."""
     is_connected: bool
     result_filter: str = ""
+    """The client's own filter if it can match condition results, otherwise ""."""
     result_grant: tuple[str, bytes] | None = None
+    """With a `result_filter`, the condition results that the client may receive (`Permission.result_grant`)."""
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
-    """Set the filter of a subscription, or remove it.
-
-    change:      the connection point's number of this change, ascending, echoed in the answer; of two changes of one
-                 subscription the higher number is the newer, whichever way they came.
-    normal_form: encoded; None removes.
-    member:      None unless the subscription is shared.
-    """
+    """Set a subscription's filter, or remove the subscription."""
 
     change: int
+    """An increasing id, echoed in the reply. For one subscription the highest id wins, regardless of arrival order."""
     subscription: int
     normal_form: bytes | None
+    """The encoded filter, or None to remove the subscription."""
     member: GroupMember | None = None
 
     @property
     def size(self) -> int:
-        """The bytes of the normal form, with which a matcher's work grows."""
+        """The size of the normal form in bytes, as a measure of the matcher's work."""
         return len(self.normal_form or b"")
 
 
 class ChangeSubscriptions(Message, frozen=True, array_like=True, tag=7, gc=False):
-    """CP -> AP: clients have opened, changed or closed these subscriptions."""
+    """Connection point to access point: clients have opened, changed or closed these subscriptions."""
 
     changes: list[SubscriptionChange]
 
 
 class ApplyChanges(Message, frozen=True, array_like=True, tag=8, gc=False):
-    """AP -> the owners of the subscriptions' key groups. `connection_point`: whom the answer is for."""
+    """Access point to the matchers that own the subscriptions: apply changes from the given connection point."""
 
     epoch: int
     connection_point: int
@@ -60,21 +55,21 @@ class ApplyChanges(Message, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class Applied(Message, frozen=True, array_like=True, tag=9, gc=False):
-    """Matcher -> AP: the changes hold for every batch handled after this, as far as the matcher owns their groups."""
+    """Matcher to access point: the changes in this matcher's key groups apply to all later batches."""
 
     connection_point: int
     changes: list[int]
 
 
 class Changed(Message, frozen=True, array_like=True, tag=10, gc=False):
-    """AP -> CP: the changes hold at every owner.
-
-    since: the epoch of the last Recover that the access point has heard, or of the view that it began with. After a
-           later one this is void: a matcher that has said so may be dead, and the change is sent again.
-    """
+    """Access point to connection point: every owning matcher has applied these changes."""
 
     changes: list[int]
     since: int
+    """The epoch of the access point's last Recover, or of its first view.
+
+    A later Recover invalidates this message: a confirming matcher may have failed, so the changes are resent.
+    """
 
 
 SubscriptionMessage = ChangeSubscriptions | ApplyChanges | Applied | Changed

@@ -1,16 +1,18 @@
-"""A view change: what is said to whom, and how it is answered. The rules are in `cluster/coordinator/transition.py`.
+"""The messages of a view change. `cluster/coordinator/transition.py` has the protocol's rules.
 
-C -> all       Prepare      the next view; everyone makes its lanes to it          -> Prepared
-C -> AP, EP    Begin        AP: Mark to all matchers, from here changes go to both owners
-                            M:  the first Mark starts the copy of what moves away, the last one ends it -> Ready
-                            EP: copies what it knows of publishers that move away  -> Ready
-(C's disk)                  the decision; before it anything that fails leads to Abort
-C -> all       Commit       CP: if access points change, Switch to them, and traffic goes the new way  -> EpochDone
-                            AP: Switch to all matchers, what follows is of the next epoch              -> EpochDone
-                            M:  at Switch, StreamEnd to the exit points                                -> EpochDone
-                            EP: at StreamEnd, hands over publishers that moved                         -> EpochDone
-C -> all       Retire       the former view is forgotten, leavers leave            -> Settled
-C -> all       Abort        the next view is forgotten                             -> Settled
+The coordinator drives these steps, and the replies are on the right:
+
+    Prepare   all slices connect their lanes to the next view                                       Prepared
+    Begin     access points send Mark to all matchers, and then send changes to old and new owners
+              matchers copy departing subscriptions, from the first Mark until the last             Ready
+              exit points copy the state of departing publishers                                    Ready
+    (The coordinator persists its decision. Any failure before this point leads to Abort.)
+    Commit    connection points send Switch if the access points change, and reroute traffic        EpochDone
+              access points send Switch to all matchers, which starts the next epoch                EpochDone
+              matchers send StreamEnd to the exit points on Switch                                  EpochDone
+              exit points hand over departing publishers on StreamEnd                               EpochDone
+    Retire    all slices discard the old view, and removed slices leave                             Settled
+    Abort     all slices discard the next view                                                      Settled
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from cluster.messages.subscriptions import SubscriptionChange
 
 
 class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
-    """C -> every role of the present or the next view: this is the next one. A newcomer has had Install before."""
+    """Coordinator to all slices of both views: connect to this next view. A new slice receives Install first."""
 
     epoch: int
     members: list[Member]
@@ -31,63 +33,58 @@ class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class Prepared(Message, frozen=True, array_like=True, tag=41, gc=False):
-    """Any role -> C: the lanes of the next view are up."""
+    """Slice to coordinator: all lanes of the next view are connected."""
 
     epoch: int
 
 
 class Begin(Message, frozen=True, array_like=True, tag=42, gc=False):
-    """C -> APs and EPs, when all are prepared: begin to copy the subscriptions and publishers that move.
-
-    park: with the strategy `stop_swap`: access points hold back changes of subscriptions from here to Retire, and
-          publications from Switch to Retire.
-    """
+    """Coordinator to access points and exit points: start copying the subscriptions and publisher state that move."""
 
     epoch: int
     park: bool
+    """For `stop_swap`: access points buffer subscription changes until Retire, and publications from Switch on."""
 
 
 class Mark(Message, frozen=True, array_like=True, tag=43, gc=False):
-    """AP -> every matcher of either view, in band: changes behind it go to the owners of both views."""
+    """Access point to all matchers, in band: later subscription changes go to their owners in both views."""
 
     epoch: int
 
 
 class GroupCopy(Message, frozen=True, array_like=True, tag=44, gc=False):
-    """Matcher -> the next owner: subscriptions of key groups that move, and changes that came before the access point's
-    Mark.
-
-    entries: the last change of each subscription; one without a normal form was removed.
-    """
+    """Old matcher to new owner: subscriptions of the moving key groups, including changes received before Mark."""
 
     epoch: int
     entries: list[SubscriptionChange]
+    """The latest change of each subscription. An entry without a normal form is a removal."""
 
 
 class GroupsTaken(Message, frozen=True, array_like=True, tag=45, gc=False):
-    """Next owner -> matcher that copies: so many more entries are in the index, and as many more may be sent."""
+    """New owner to old matcher: this many more entries are indexed, which grants credit to send as many again."""
 
     epoch: int
     entries: int
 
 
 class GroupsEnd(Message, frozen=True, array_like=True, tag=46, gc=False):
-    """Matcher -> next owner: every entry was sent. For each key group the number of entries and a digest, to be
-    checked.
-
-    groups: uint16 each. counts: uint32 each. digests: uint64 each, the xor of the entries' own.
+    """Old matcher to new owner: the copy is complete. Includes a count and a checksum per key group for
+    verification.
     """
 
     epoch: int
     groups: bytes
+    """uint16 per key group: its number."""
     counts: bytes
+    """uint32 per key group: its number of entries."""
     digests: bytes
+    """uint64 per key group: the XOR of its entries' digests."""
 
 
 class Ready(Message, frozen=True, array_like=True, tag=47, gc=False):
-    """Matcher or EP -> C: everything that moves to me has come, and everything that moves away is sent.
+    """Matcher or exit point to coordinator: all incoming state has arrived, and all outgoing state is sent.
 
-    entries, bytes: of subscriptions that were copied to this matcher.
+    `entries` and `bytes` count the subscriptions copied to this matcher.
     """
 
     epoch: int
@@ -96,31 +93,31 @@ class Ready(Message, frozen=True, array_like=True, tag=47, gc=False):
 
 
 class Failed(Message, frozen=True, array_like=True, tag=48, gc=False):
-    """Any role -> C: I cannot do my part of this view change, which must be aborted. reason: for people."""
+    """Slice to coordinator: the view change failed here and must be aborted. `reason` is human-readable."""
 
     epoch: int
     reason: str
 
 
 class Commit(Message, frozen=True, array_like=True, tag=49, gc=False):
-    """C -> every role of either view: the next view is decided. A role that has finished its part answers EpochDone
-    (again)."""
+    """Coordinator to all slices of both views: switch to the next view. A slice that is done repeats EpochDone."""
 
     epoch: int
 
 
 class Switch(Message, frozen=True, array_like=True, tag=50, gc=False):
-    """CP -> APs of either view, AP -> matchers of either view, in band: what follows on this lane is of the next epoch.
+    """An in-band marker: later messages on this lane belong to the next epoch.
 
-    ends: from an AP, per exit point of the former view: the sequence behind its last publication of that epoch.
+    Connection points send it to the access points of both views, and access points to the matchers of both views.
     """
 
     epoch: int
     ends: list[tuple[int, int]]
+    """From an access point: (exit point, sequence number after its last publication of the old epoch) pairs."""
 
 
 class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
-    """Matcher -> EP: its results of this access point in this epoch end before `sequence`."""
+    """Matcher to exit point: the results for this access point and epoch end just before `sequence`."""
 
     epoch: int
     access_point: int
@@ -128,34 +125,32 @@ class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
 
 
 class EpochEnd(Message, frozen=True, array_like=True, tag=52, gc=False):
-    """EP -> CPs: what I send after this is of `epoch`. Answer EpochEnded when you have taken everything before it."""
+    """Exit point to connection points: later messages belong to `epoch`. Acknowledged with EpochEnded."""
 
     epoch: int
 
 
 class EpochEnded(Message, frozen=True, array_like=True, tag=53, gc=False):
-    """CP -> EP: the answer to EpochEnd."""
+    """Connection point to exit point: all messages before the EpochEnd have been processed."""
 
     epoch: int
 
 
 class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What an exit point knows of a publisher; the fields are those of `exit_point/handover.py: Publisher`.
-
-    pending: how many released runs are not acknowledged yet.
-    """
+    """An exit point's state for one publisher, as transferred in a view change. See `exit_point/handover.py`."""
 
     publisher: str
     instance: int
     released: int
     pending: int
+    """The number of released runs that are not acknowledged yet."""
     covered: int = -1
     refused: bytes = b""
     first: int = 1
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
-    """EP -> the EP that follows it for these publishers. last: nothing of the former epoch comes after this."""
+    """Old exit point to new one: the state of the publishers that move. `last` marks the end of the old epoch."""
 
     epoch: int
     states: list[PublisherState]
@@ -163,7 +158,7 @@ class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
 
 
 class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
-    """EP -> the EP that follows it: the next `runs` pending ones of this publisher are done; see Acknowledge."""
+    """Old exit point to new one: the publisher's next `runs` pending runs are complete. See Acknowledge."""
 
     epoch: int
     publisher: str
@@ -176,25 +171,25 @@ class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
 
 
 class EpochDone(Message, frozen=True, array_like=True, tag=56, gc=False):
-    """Any role -> C: everything of the former epoch has come to me and is handled."""
+    """Slice to coordinator: all messages of the old epoch have been received and handled."""
 
     epoch: int
 
 
 class Retire(Message, frozen=True, array_like=True, tag=57, gc=False):
-    """C -> every role of either view: forget the former view. A role that is not in the new one leaves."""
+    """Coordinator to all slices of both views: discard the old view. Slices that are not in the new view leave."""
 
     epoch: int
 
 
 class Abort(Message, frozen=True, array_like=True, tag=58, gc=False):
-    """C -> every role of either view: the view change is given up; forget the next view."""
+    """Coordinator to all slices of both views: the view change is cancelled, so discard the next view."""
 
     epoch: int
 
 
 class Settled(Message, frozen=True, array_like=True, tag=59, gc=False):
-    """Any role -> C: the answer to Retire and Abort."""
+    """Slice to coordinator: the reply to Retire or Abort."""
 
     epoch: int
 

@@ -1,4 +1,4 @@
-"""Who may log in, and what each user may publish and receive: from the coordinator to the connection points."""
+"""Messages that distribute users and permissions from the coordinator to the connection points."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ from cluster.messages.base import Message
 
 
 class Users(Message, frozen=True, array_like=True, tag=95, gc=False):
-    """C -> CP, before Serve and at each change: the users and roles that hold from here on.
-
-    version:  rises with each change; 0 if there are no users, so that everybody may do everything.
-    document: as `cluster/users/document.py` encodes it; empty with version 0.
-    """
+    """Coordinator to connection points, before Serve and on each change: the current users and roles."""
 
     version: int
+    """Increases with each change. 0 means that there are no users, and therefore no access control."""
     document: bytes
+    """Encoded by `cluster/users/document.py`. Empty for version 0."""
 
 
 class UsersInForce(Message, frozen=True, array_like=True, tag=96, gc=False):
-    """CP -> C: this version holds for all clients of the connection point, for what waits for them in memory and on
-    disk, and for their subscriptions at the matchers."""
+    """Connection point to coordinator: this version of the users is enforced.
+
+    That covers all its clients, their queued notifications in memory and on disk, and their subscriptions at the
+    matchers.
+    """
 
     version: int
 

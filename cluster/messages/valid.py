@@ -1,6 +1,7 @@
-"""Questions and answers between connection points about publications that stay valid for a while.
+"""Queries and replies between connection points about valid publications, which are retained with a time to live.
 
-They travel in a Relay. A question is sent again until its answer comes, so either may come twice.
+They travel in a Relay. A query is retransmitted until its reply arrives, so both can be duplicated. The field `query`
+is an id that the reply echoes.
 """
 
 from __future__ import annotations
@@ -9,56 +10,47 @@ import msgspec
 
 
 class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A publication and how long it stays valid.
-
-    left_ms:  so many milliseconds more; None until its publisher withdraws it.
-    until_us: the same as a time, microseconds since 1970, for what is kept on disk.
-    settled:  it is acknowledged, as are all before it of this publisher: none of their notifications is on its way.
-    key:      what it replaces others under, "" for nothing; the one with the higher version is the newer one.
-    """
+    """A retained publication and its remaining lifetime."""
 
     publisher: str
     instance: int
     sequence: int
     time_us: int
     until_us: int | None
+    """The expiry time in Unix microseconds, used on disk. None means until it is withdrawn."""
     left_ms: int | None
+    """The remaining lifetime. None means until it is withdrawn."""
     settled: bool
+    """Whether it and all its publisher's earlier publications are acknowledged, so that none is still in flight."""
     payload: bytes
     key: str = ""
+    """The replacing key, or "". Of two publications with the same key, the higher `version` wins."""
     version: int = 0
 
 
 class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):
-    """Which of your valid publications match this filter? Only those that sort behind `after`, to continue an answer.
-
-    query: the sender's number of the question; the answer repeats it. after: (publisher, instance, sequence).
-    """
+    """Request the retained publications that match a filter."""
 
     query: int
     after: tuple[str, int, int] | None
+    """The pagination cursor: return only publications after this (publisher, instance, sequence)."""
     normal_form: bytes
 
 
 class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
-    """The answer to FindValid: the matching publications behind `after`, in order.
-
-    upto: how far was searched. ended: whether that was everything; if not, the next question continues there.
-    floor: of the publications at the sender that have a key, those with a lower version have replaced all older ones.
-    """
+    """The reply to FindValid: one page of matching retained publications, in order."""
 
     query: int
     publications: list[ValidPublication]
     upto: tuple[str, int, int] | None
+    """The cursor for the next page, unless `ended` is set."""
     ended: bool
     floor: int = 0
+    """The sender's keyed publications below this version have finished replacing all older ones."""
 
 
 class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
-    """The publisher withdraws this sequence: it is not valid any more.
-
-    instances: those of the publisher's that are meant, None for all.
-    """
+    """Withdraw the retained publication with this sequence number, for the given publisher instances (None for all)."""
 
     query: int
     publisher: str
@@ -67,31 +59,29 @@ class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
 
 class WithdrawnValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=4, gc=False):
-    """The answer to WithdrawValid: the publication is not valid at the sender, and cannot become valid there again.
-
-    instances: those that were asked about, or all that the sender knew.
-    """
+    """The reply to WithdrawValid: the sender no longer retains the publication, and will not retain it again."""
 
     query: int
     instances: list[int]
+    """The requested instances, or all that the sender knew."""
 
 
 class TakeValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
-    """The sender is to leave the cluster, and asks the receiver to keep these publications from now on."""
+    """A departing connection point asks the receiver to take over these retained publications."""
 
     query: int
     publications: list[ValidPublication]
 
 
 class TakenValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=6, gc=False):
-    """The answer to TakeValid. taken: whether it keeps them; false if it is to leave itself."""
+    """The reply to TakeValid. `taken` is false if the receiver is also departing."""
 
     query: int
     taken: bool
 
 
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The publication that is valid under a key. payload: empty if it was not asked for."""
+    """The publication currently retained under a replacing key. `payload` is empty unless it was requested."""
 
     version: int
     publisher: str
@@ -101,41 +91,37 @@ class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=15, gc=False):
-    """Which of your valid publications have these keys? payloads: whether they are wanted as well.
-
-    places: for each key, (publisher, instance, sequence) of what the sender claims it for; empty for a handover.
-    """
+    """Request the retained publications that have these replacing keys, with or without their payloads."""
 
     query: int
     keys: list[str]
     payloads: bool
     places: list[tuple[str, int, int]] = []
+    """Per key: the (publisher, instance, sequence) of the publication that claims it. Empty during a migration."""
 
 
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
-    """The answer to FindKeys, with the keys that have one. version: at least the highest that the sender knows.
-
-    contested: the keys under which the sender has an incomplete claim for a later publication of the same publisher.
+    """The reply to FindKeys, listing the keys found. `version` is at least the highest version that the sender
+    knows.
     """
 
     query: int
     version: int
     holders: list[tuple[str, KeyHolder]]
     contested: list[str] = []
+    """The keys that the sender is still claiming for a later publication from the same publisher."""
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
-    """Forget what is valid under these keys and has a lower version.
-
-    claims: (key, version, publisher, instance, sequence), the last three of what replaces it; ("", 0, 0) for nothing.
-    """
+    """Delete the retained publications that have these replacing keys and a lower version."""
 
     query: int
     claims: list[tuple[str, int, str, int, int]]
+    """(key, version, publisher, instance, sequence) of each replacement. A deletion ends in ("", 0, 0)."""
 
 
 class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
-    """The answer to ReplaceValid: done, but for these keys, where something with a higher version is valid."""
+    """The reply to ReplaceValid. `higher` lists the keys that were not replaced because a newer version exists."""
 
     query: int
     higher: list[tuple[str, KeyHolder]]

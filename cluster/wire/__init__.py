@@ -1,11 +1,11 @@
-"""How messages become bytes and come through once and in order. In reading order:
+"""Wire formats, and reliable ordered delivery between processes.
 
-frames       what clients and connection points say to each other
-content      what a publication carries besides its attributes
-results      how a result of a defined condition is written as attributes
-mqtt_state   what a kept MQTT session stores: packet identifiers, and the will
-codec        frames and messages to bytes and back
-lane         the link between two processes: numbered messages, acknowledged, sent again after a break
-columns      many numbers as bytes, read and written at once
-sequences    sets of sequence numbers, and the last sequence of each publisher
+frames       the protocol between clients and connection points
+content      the opaque payload and MQTT properties that a publication carries beside its attributes
+results      how the result of a defined condition is encoded as attributes
+mqtt_state   the stored packet identifiers and will of a persistent MQTT session
+codec        encoding, decoding and framing
+lane         the link between two processes, with sequence numbers, acknowledgements and retransmission
+columns      arrays of integers packed into bytes
+sequences    sets of sequence numbers, and per-publisher watermarks for deduplication
 """

@@ -1,7 +1,7 @@
-"""Frames and messages <-> bytes, and the bytes of a stream <-> frames.
+"""Encode and decode frames and messages, and split a byte stream into frames.
 
-Decoding is always typed: msgspec refuses at the first byte that does not fit, before it makes an object of the rest. So
-a megabyte of empty maps takes 40 microseconds to refuse. Whatever bytes arrive, the only exception is CodecError.
+Decoding is always typed, so msgspec rejects bad input at the first unexpected byte without allocating objects for the
+rest: rejecting a megabyte of empty maps takes 40 microseconds. Bad input only ever raises CodecError.
 """
 
 from __future__ import annotations
@@ -26,33 +26,32 @@ _messages: msgspec.msgpack.Decoder[AnyMessage] = msgspec.msgpack.Decoder(AnyMess
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """Return the frame with its length in front, ready for the socket."""
+    """Encode a frame with its length prefix."""
     body = _encoder.encode(frame)
     return _LENGTH.pack(len(body)) + body
 
 
 def decode_client_frame(body: bytes | memoryview) -> ClientFrame:
-    """Return the frame that a client sent. Raises CodecError, which says what does not fit."""
+    """Decode a frame sent by a client. Raises CodecError if it is malformed."""
     return decode(_client_frames, body)
 
 
 def decode_server_frame(body: bytes | memoryview) -> ServerFrame:
-    """Return the frame that a connection point sent. Raises CodecError."""
+    """Decode a frame sent by a connection point. Raises CodecError if it is malformed."""
     return decode(_server_frames, body)
 
 
 def encode_message(message: Message) -> bytes:
-    """Return the message's bytes, for one lane frame."""
     return _encoder.encode(message)
 
 
 def decode_message(body: bytes | memoryview) -> AnyMessage:
-    """Return the message that a peer sent. Raises CodecError."""
+    """Decode a message sent by another process of the cluster. Raises CodecError if it is malformed."""
     return decode(_messages, body)
 
 
 def decode(decoder: msgspec.msgpack.Decoder[T], body: bytes | memoryview) -> T:
-    """Run a typed decoder; every way in which bytes can be wrong ends in CodecError."""
+    """Run a typed decoder, converting every decoding failure to CodecError."""
     try:
         return decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError) as error:
@@ -60,7 +59,7 @@ def decode(decoder: msgspec.msgpack.Decoder[T], body: bytes | memoryview) -> T:
 
 
 class FrameTooLargeError(CodecError):
-    """A frame announced more bytes than allowed; nothing of it was kept."""
+    """A frame's length prefix exceeds the size limit."""
 
     code = "too_large"
 
@@ -71,10 +70,9 @@ class FrameTooLargeError(CodecError):
 
 
 class FrameReader:
-    """Cuts a byte stream into frame bodies.
+    """Splits a byte stream into length-prefixed frames.
 
-    Holds at most `limit` + 4 bytes plus the last chunk given; `limit` may be raised at any time. `pending` is the
-    number of bytes of an unfinished frame: a caller with a deadline for partial frames asks for it.
+    Buffers at most `limit` + 4 bytes plus the last chunk. `limit` may be raised at any time.
     """
 
     def __init__(self, limit: int) -> None:
@@ -83,14 +81,15 @@ class FrameReader:
 
     @property
     def pending(self) -> int:
-        """Bytes of a frame that is not complete yet."""
+        """The number of buffered bytes of an incomplete frame."""
         return len(self._rest)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take what the socket gave and return the bodies that are complete.
+        """Add received bytes and return the bodies of all frames that are now complete.
 
-        Raises: FrameTooLargeError at the header of a frame over the limit. Frames before it in the same chunk
-                are lost with the connection; the reader is of no use afterwards.
+        Raises:
+            FrameTooLargeError: A frame exceeds the limit. Earlier frames in the same chunk are lost, and the reader
+                must not be used again.
         """
         rest = self._rest
         bodies = []
@@ -98,7 +97,7 @@ class FrameReader:
             rest += data
             if len(rest) < 4 or len(rest) < (stop := 4 + self._announced(rest, 0)):
                 return []
-            with memoryview(rest) as view:  # a large frame is copied once
+            with memoryview(rest) as view:  # copy a large frame only once
                 bodies.append(bytes(view[4:stop]))
                 data = bytes(view[stop:])
             rest.clear()

@@ -1,7 +1,8 @@
-"""Columns: little-endian arrays that travel inside `bytes`, as vectors and as plain Python numbers.
+"""Helpers for columns: little-endian integer arrays packed into `bytes`.
 
-A numpy call costs about a microsecond, whatever the length; plain Python about 0.05 microseconds a value. So work on
-hits uses numpy, and work on notifications, of which a message may have one or thousands, uses plain Python.
+A numpy call costs about a microsecond regardless of length, and plain Python about 0.05 microseconds per value. Code
+that handles match results therefore uses numpy. Code that handles notifications, where a message may hold only one,
+uses plain Python.
 """
 
 from __future__ import annotations
@@ -43,34 +44,33 @@ def u64(data: bytes) -> Column:
 
 
 def starts(counts: Column) -> Column:
-    """Return where each group begins when groups of these sizes lie in a row; int64, one longer than counts."""
+    """Return the start offsets of consecutive groups with the given sizes, followed by their total, as int64."""
     result = np.zeros(len(counts) + 1, np.int64)
     np.add.accumulate(counts, dtype=np.int64, out=result[1:])
     return result
 
 
 def mask_with(mask: Column, number: int) -> Column:
-    """Return the mask (of single bytes) with a place for `number`; new places are zero.
+    """Return the byte mask, grown with zeros if necessary so that `number` is a valid index.
 
-    High numbers cost no memory. Beyond MASK_PAGE the mask gets a place for every subscription number, in a memory
-    mapping of its own, of which the system provides only the pages that are written. (Doubling the mask would write all
-    of it.)
+    Above MASK_PAGE, the mask becomes an anonymous memory mapping that covers all subscription numbers. The operating
+    system allocates only the pages that are written, so high numbers cost no extra memory.
     """
     if number < len(mask):
         return mask
     if number < MASK_PAGE:
         grown = np.zeros(MASK_PAGE, mask.dtype)
     else:
-        room = mmap.mmap(-1, 1 << SUBSCRIPTION_BITS)
+        pages = mmap.mmap(-1, 1 << SUBSCRIPTION_BITS)
         if hasattr(mmap, "MADV_NOHUGEPAGE"):
-            room.madvise(mmap.MADV_NOHUGEPAGE)
-        grown = np.frombuffer(room, mask.dtype)
+            pages.madvise(mmap.MADV_NOHUGEPAGE)
+        grown = np.frombuffer(pages, mask.dtype)
     grown[: len(mask)] = mask
     return grown
 
 
 def ranges(first: Column, counts: Column) -> Column:
-    """Return first[0], first[0]+1, ... (counts[0] of them), then first[1], ...; int64."""
+    """Return the concatenation of `range(first[i], first[i] + counts[i])` for all i, as int64."""
     if not len(counts):
         return np.zeros(0, np.int64)
     ends = np.cumsum(counts, dtype=np.int64)
@@ -78,9 +78,9 @@ def ranges(first: Column, counts: Column) -> Column:
 
 
 def gather(payload: bytes | memoryview, offsets: Column, chosen: Column) -> bytes:
-    """Return the chosen slices of payload, joined; slice i lies between offsets[i] and offsets[i + 1]."""
+    """Concatenate the chosen slices of `payload`, where slice i is `payload[offsets[i]:offsets[i + 1]]`."""
     if len(chosen) == len(offsets) - 1 and (not len(chosen) or (chosen[0] == 0 and len(payload) == offsets[-1])):
-        # All of them, in order (chosen is ascending): no copy.
+        # `chosen` is ascending, so this selects every slice in order and needs no copy.
         return bytes(payload)
     begins = offsets[chosen].tolist()
     ends = offsets[chosen + 1].tolist()
@@ -95,24 +95,24 @@ assert array(UINT64).itemsize == 8, "a column of uint64 is an array of unsigned 
 
 
 def unpack(kind: str, data: bytes) -> list[int]:
-    """Return a column's numbers; kind is UINT32 or UINT64."""
+    """Unpack a column of type UINT32 or UINT64 into a list."""
     return array(kind, data).tolist()
 
 
 def pack(kind: str, numbers: Iterable[int]) -> bytes:
-    """Return the numbers as a column."""
+    """Pack integers into a column of type UINT32 or UINT64."""
     return array(kind, numbers).tobytes()
 
 
 def cut(payload: bytes, lengths: list[int]) -> list[bytes]:
-    """Return the payload in slices of these lengths."""
+    """Split the payload into consecutive slices of the given lengths."""
     if len(lengths) == 1:
         return [payload[: lengths[0]]]
     return list(map(BytesIO(payload).read, lengths))  # twice as fast as slicing
 
 
 def pick(payload: bytes, lengths: bytes, chosen: Column) -> list[bytes]:
-    """Return the chosen slices of the payload, in any order and with repeats. `lengths` is a uint32 column."""
+    """Return the slices of `payload` at the indices `chosen`, given all slice lengths as a uint32 column."""
     if 3 * len(chosen) < len(lengths) // 4:
         offsets = starts(u32(lengths))
         bounds = zip(offsets.take(chosen).tolist(), offsets.take(chosen + 1).tolist(), strict=True)

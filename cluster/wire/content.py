@@ -1,14 +1,14 @@
-"""The content of a publication: what its subscribers get unaltered beside the attributes, and filters don't ask for.
+"""Encode a publication's content: the opaque data that subscribers receive unchanged and filters ignore.
 
-An MQTT client sends a payload, which may be no JSON at all, and properties. They travel as text in attributes with
-names that nobody else uses, in front of the others:
+An MQTT message has a payload, which need not be JSON, and properties. Both are stored as text in reserved attributes
+that precede all others:
 
-    "\\0content"   a digit for the QoS; a letter for what follows; the properties as JSON, if there are any, up to a
-                  line end; then the payload, as it is if it is UTF-8, else as base64
-    "\\0content1"  the same text goes on, if it is longer than an attribute's value may be; then "\\0content2" ...
+    "\\0content"   a digit for the QoS; a flags character; the properties, if any, as one line of JSON; then the
+                  payload, verbatim if it is UTF-8 and in base64 otherwise
+    "\\0content1"  the continuation, if the text exceeds the limit for one attribute; then "\\0content2", and so on
 
-So a publication stays one map, which every layer passes on and every data directory can hold; one without content is
-as it always was. Matchers pass these names over like any attribute that no filter has.
+A publication thus remains a single map, which every layer and storage format already handles. Matchers skip these
+attributes like any other that no filter mentions.
 """
 
 from __future__ import annotations
@@ -25,22 +25,21 @@ _PACKED = CONTENT.encode()
 _PLAIN, _RETAINED, _BINARY, _PROPERTIES = 0x40, 1, 2, 4
 CONTINUED = f"{CONTENT}1"
 PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
-"""The first two characters of the usual content, text without properties -> (qos, retain)."""
+"""Maps the two-character header of the common case (UTF-8 payload, no properties) to (qos, retain)."""
 
 NOT_IN_TEXT = "\x00-\x1f\x7f-\x9f\ufdd0-\ufdef" + "".join(
     chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF)
 )
-"""Control characters and non-characters, for a regular expression. An MQTT receiver may disconnect on them [1.5.4]."""
+"""Regex character class of control characters and non-characters, which MQTT receivers may reject [1.5.4]."""
 
 _Text = Annotated[str, Meta(pattern=rf"^[^{NOT_IN_TEXT}]*\Z")]
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """payload: the bytes that the publisher sent. qos: 0 to 2. retain: it asked for the publication to be retained.
+    """The raw payload, QoS, retain flag and MQTT properties of a publication.
 
-    The others are MQTT's properties of a publication, under the standard's names; None is an absent one.
-    user_property: names and values in their order; a name may come several times. expires_s: how long after its
-    acceptance the publication is of use. The limits are MQTT's; the SDK can publish anything under the names above.
+    Properties follow the MQTT standard, and None means absent. MQTT's limits are validated on decoding, because an SDK
+    client can put anything in the reserved attributes.
     """
 
     payload: bytes = b""
@@ -48,14 +47,16 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     retain: bool = False
     is_text: bool | None = None
     expires_s: Annotated[int, Meta(ge=0, lt=1 << 32)] | None = None
+    """The message expiry interval, counted from when the broker accepted the publication."""
     content_type: _Text | None = None
     response_topic: _Text | None = None
     correlation_data: bytes | None = None
     user_property: tuple[tuple[_Text, _Text], ...] = ()
+    """Ordered (name, value) pairs. A name may repeat."""
 
     @property
     def has_properties(self) -> bool:
-        """Whether there is more than payload, QoS and the retain flag."""
+        """Whether any MQTT property is set."""
         others = (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
         return bool(self.user_property) or others != (None, None, None, None, None)
 
@@ -64,7 +65,7 @@ _decode_properties = msgspec.json.Decoder(Content).decode
 
 
 def content_attributes(content: Content, string_bytes: int) -> dict[str, str]:
-    """Return the attributes that carry a content. string_bytes: how long an attribute's value may be."""
+    """Encode a content as attributes whose values have at most `string_bytes` bytes each."""
     properties = ""
     if content.has_properties:
         properties = msgspec.json.encode(msgspec.structs.replace(content, payload=b"", qos=0, retain=False)).decode()
@@ -74,7 +75,7 @@ def content_attributes(content: Content, string_bytes: int) -> dict[str, str]:
 def payload_attributes(
     payload: bytes, qos: int, retain: bool, string_bytes: int, properties: str = ""
 ) -> dict[str, str]:
-    """Return the attributes that carry a content, given in its parts. properties: as JSON; "" for none."""
+    """Like `content_attributes`, but from separate fields. `properties` is JSON, or "" for none."""
     marks = _PLAIN | _RETAINED if retain else _PLAIN
     try:
         text = payload.decode()
@@ -93,8 +94,7 @@ def payload_attributes(
 
 
 def take_content(attributes: dict[str, Any]) -> Content | None:
-    """Remove the attributes that carry a content, and return it; None for a publication without one, or with something
-    under these names that is none."""
+    """Remove the content attributes from `attributes` and decode them. Return None if they are absent or malformed."""
     text = attributes.pop(CONTENT, None)
     if text is None:
         return None
@@ -115,5 +115,5 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
 
 
 def has_content(publication: bytes) -> bool:
-    """Tell whether a packed publication has a content; costs the same however long it is."""
+    """Return whether an encoded publication has content attributes, in constant time."""
     return publication.find(_PACKED, 0, len(_PACKED) + 6) > 0

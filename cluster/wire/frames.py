@@ -1,41 +1,39 @@
-"""The frames that a client and its connection point send to each other.
+"""The frames of the protocol between a client and its connection point.
 
-On the wire a frame is a little-endian uint32 length and that many bytes of msgpack: an array whose first element is
-the frame's tag. `codec.py` turns one into the other; nothing is ever decoded without a type.
-
-Conversation:
+On the wire, a frame is a little-endian uint32 length followed by that many bytes of msgpack: an array whose first
+element is the frame's tag. `codec.py` encodes and decodes frames.
 
     client                                connection point
     Hello                            ->
-                                     <-   Welcome                   (or Bye, and the connection closes)
+                                     <-   Welcome                   or Bye, which closes the connection
     Publish(first_sequence, ...)     ->
-                                     <-   Acknowledged(upto, window, ...)   cumulative; also the publisher's credit
-    Subscribe / Unsubscribe          ->
-    SetContext                       ->                             the values of `$names` in its subscriptions
-                                     <-   Done(request) or Refused(request, ...)
-                                     <-   Notify(...)               many notifications in columns
-    Consumed(count)                  ->                             cumulative; the subscriber's credit
-    Settle(...)                      ->                             of a durable session: single notifications
-                                     <-   Ping                       at the server's pace; it ends a silent connection
+                                     <-   Acknowledged(upto, ...)   cumulative; also grants publish credit
+    Subscribe | Unsubscribe          ->
+    SetContext                       ->                             set the `$names` used in subscriptions
+                                     <-   Done | Refused
+                                     <-   Notify                    a batch of notifications
+                                     <-   NotifyValid               retained publications for a new subscription
+    Consumed(count)                  ->                             cumulative; grants delivery credit
+    Settle                           ->                             durable sessions: acknowledge single notifications
+                                     <-   Ping                      an unresponsive client is disconnected
     Pong                             ->
-                                     <-   NotifyValid(...)          valid publications, for a new subscription
-    Unpublish                        ->
-                                     <-   Done(request)
-    Judge                            ->                             can this subscription match what is published?
-                                     <-   Judged(...)
-    TellAgain                        ->                             what holds now, by a subscription's rule
-                                     <-   Done(request) | Refused(request, ...)
-    SetAside(...)                    ->                             of a durable session: subscriptions without a reader
-                                     <-   Done(request) | Refused(request, ...)
-    Define                           ->                             defines, removes or lists conditions
-                                     <-   Defined(request, ...) | Refused(request, ...)
-    RenewToken                       ->                             a new token, before the login ends
-                                     <-   TokenRenewed(...)
-    Goodbye                          ->                             a clean end
+    Unpublish                        ->                             withdraw a retained publication
+                                     <-   Done
+    Judge                            ->                             check a subscription against recent publications
+                                     <-   Judged
+    TellAgain                        ->                             re-emit the current state of a rule
+                                     <-   Done | Refused
+    SetAside                         ->                             durable sessions: pause unread subscriptions
+                                     <-   Done | Refused
+    Define                           ->                             define, remove or list conditions
+                                     <-   Defined | Refused
+    RenewToken                       ->                             extend the login
+                                     <-   TokenRenewed
+    Goodbye                          ->                             close cleanly
 
-What belongs to single publications travels in columns: little-endian arrays inside `bytes`, so that neither side makes
-an object for each. A publication is one msgpack map, attribute name -> bool, int64 or uint64, finite float64, str or
-nil; its bytes come from the publisher to the matchers unchanged.
+Per-publication data travels in columns (little-endian arrays inside `bytes`), so that neither side creates an object
+per publication. A publication is one msgpack map from attribute name to bool, int64, uint64, finite float64, str or
+nil. Its bytes reach the matchers unchanged.
 """
 
 from __future__ import annotations
@@ -53,140 +51,154 @@ ACKNOWLEDGE_MATCHED = 1
 ACKNOWLEDGE_STORED = 2
 
 OVERLOADED = "overloaded: "
-"""The reason in `Acknowledged.rejected` begins with this if a publication was delivered, and could not be stored."""
+"""Prefix of a reason in `Acknowledged.rejected` when the publication was delivered but could not be stored."""
 
 UNTIL_UNPUBLISHED = (1 << 63) - 1
 """The `valid_for_ms` of a publication that stays valid until it is unpublished."""
 
 KEY_BYTES = 1024
-"""How long a replacing key may be."""
+"""Maximum size of a replacing key, which identifies the retained publication that a new one replaces."""
 
 SHARED_POLICY = "shared("
-"""`Subscribe.policy` of a shared subscription begins with this; the name of its group and ")" follow."""
+"""Prefix of a shared subscription's `Subscribe.policy`, which has the form `shared(GROUP)`."""
 
 INITIAL_NONE = "none"
 INITIAL_VALID = "valid"
 
 REDELIVERED, GIVEN = 1, 2
-"""Bits of `Notify.redelivered`."""
+"""Bit flags in `Notify.redelivered`."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=False):
-    """The base of all frames."""
+    """Base class of all client protocol frames."""
 
 
-# From the client ------------------------------------------------------------------------------------------
+# Frames sent by the client
 
 
 class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
-    """The first frame, at most 4 kB.
-
-    client_id:      1 to 128 printable bytes; the publisher's name that subscribers see. The newest connection wins.
-    instance:       drawn at random by the client when it is created and kept over its reconnects, so that
-                    (client_id, instance, sequence) names a publication for good and a resend is recognised.
-    receive_window: notifications that the client takes beyond what it has reported as consumed; it may be
-                    sent fewer.
-    durable:        the session outlives the connection: its subscriptions, and the notifications that the client has
-                    not settled, are on disk at one connection point, its home. Others answer Bye `redirect`.
-    expires_s:      a durable session ends when it has been without a connection for so long.
-    max_deliver:    a notification that was delivered so often and not acknowledged goes to the dead letters.
-    expires_s and max_deliver are 0 for the values that the session has, or for the broker's own if it is new.
-    session:        the number of the durable session in the last Welcome, 0 for none. If the session is another one,
-                    Held frames list all its subscriptions.
-    user, password: who logs in, and its secret, password or token; "" where that is not asked for, or a certificate
-                    tells it. A client id that begins with "/" gets the user's name before it.
-    folds:          the client understands `Notify.facts`; only then may its subscriptions have a rule behind `then`.
-    durable_folds:  the same for a durable session.
-    moving:         the client comes after Move, and still has its former session; see MoveOver.
-    shared_rules:   the client can read the results of a shared rule (`results.py`).
-    reports_handed: the client of a durable session sends `Settle.handed`, which alone counts towards max_deliver.
-    """
+    """The login request. It must be the first frame, and at most 4 kB."""
 
     version: int
     client_id: str
+    """1 to 128 printable bytes, shown to subscribers as the publisher's name.
+
+    A new connection takes over from an older one with the same id. An id that starts with "/" is prefixed with the user
+    name.
+    """
     instance: int
+    """A random number that the client keeps across reconnects.
+
+    (client_id, instance, sequence) identifies a publication permanently, so retransmissions can be deduplicated.
+    """
     receive_window: int
+    """Maximum unconsumed notifications that the client accepts. The broker may use a smaller window."""
     durable: bool = False
+    """Whether the session outlives the connection.
+
+    One connection point, the session's home, stores its subscriptions and unacknowledged notifications on disk. Other
+    connection points answer with Bye `redirect`.
+    """
     expires_s: int = 0
+    """How long a disconnected durable session is kept. 0 keeps the session's value, or uses the broker's default."""
     max_deliver: int = 0
+    """Unacknowledged deliveries after which a notification is dead-lettered. 0 as for `expires_s`."""
     session: int = 0
+    """The durable session number from the last Welcome, or 0. On a mismatch, Held frames list the subscriptions."""
     user: str = ""
     password: str = ""
+    """The user's secret, password or token. Empty with a client certificate or without authentication."""
     folds: bool = False
+    """Whether the client understands `Notify.facts`, which subscriptions with a rule require."""
     durable_folds: bool = False
+    """Whether the client supports rules in a durable session."""
     moving: bool = False
+    """Whether the client is following a Move and still has its previous session. See MoveOver."""
     shared_rules: bool = False
+    """Whether the client can decode the results of shared rules (`results.py`)."""
     reports_handed: bool = False
+    """Whether the client sends `Settle.handed`. If so, only those deliveries count towards `max_deliver`."""
 
     def __repr__(self) -> str:
-        """Leave the password out, as this may stand in a log."""
+        """Omit the password, because frames can appear in logs."""
         return f"Hello(client_id={self.client_id!r}, instance={self.instance}, user={self.user!r})"
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
-        """As `__repr__`, for debuggers and logs that print by the package rich."""
+        """Omit the password when the `rich` package prints this frame."""
         return [(name, getattr(self, name)) for name in ("client_id", "instance", "user")]
 
 
 class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
-    """Consecutive publications.
-
-    first_sequence: the number of the first one; an instance numbers its publications without gaps.
-    acknowledge:    what the publisher waits for: 0 nothing, 1 matched, 2 stored. All are acknowledged on the wire, as
-                    the acknowledgement is also the publisher's credit; with 0 it may come up to a tick (50 ms) later
-                    while there is credit left. With 2 it waits until the matching ones are in the matched output and on
-                    disk; allowed only if Welcome says `stores`.
-    lengths:        uint32 per publication, its bytes in `payload`.
-    valid_for_ms:   for how long new subscriptions with `initial="valid"` get them as well, from their acceptance on; 0
-                    for not at all, UNTIL_UNPUBLISHED without an end. If they are sent again, the time goes on at the
-                    same connection point, and begins anew at another one.
-    time_us:        when they were published, by the publisher's clock, microseconds since 1970; 0 if it does not say.
-    keys:           of each publication, the key under which it replaces the valid one, whoever published that; "" for
-                    none. Empty: none has a key. Only with valid_for_ms, and if Welcome says `replaces`.
-    """
+    """A batch of consecutive publications."""
 
     first_sequence: int
+    """Sequence number of the first publication. A client instance numbers its publications without gaps."""
     acknowledge: int
+    """What the publisher waits for: 0 nothing, 1 matching, 2 storage.
+
+    Every level is acknowledged on the wire, because the acknowledgement also grants credit. With 0 it may be delayed by
+    one tick (50 ms) while credit remains. With 2 it waits until the matching publications are on disk in the matched
+    output, which requires `Welcome.stores`.
+    """
     lengths: bytes
+    """uint32 per publication: its size in `payload`."""
     payload: bytes
     valid_for_ms: int = 0
+    """How long after acceptance the publications are retained for new subscriptions with `initial="valid"`.
+
+    0 disables retention, and UNTIL_UNPUBLISHED has no expiry. A retransmission restarts the period only if it goes to
+    another connection point.
+    """
     time_us: int = 0
+    """Publication time on the publisher's clock in Unix microseconds, or 0 if not given."""
     keys: list[str] = []
+    """Each publication's replacing key ("" for none), or an empty list if none has one.
+
+    A publication replaces the retained publication with the same key, from any publisher. Requires `valid_for_ms` and
+    `Welcome.replaces`.
+    """
 
 
 class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
-    """Open the subscription `number`, or replace its filter in one step if it is open.
-
-    number: the client's own, 0 <= number < 2**20; kept over reconnects. A new subscription wants a number that was
-            not used before: what the closed one matched may still be on its way and would be taken for the new one's.
-    filter: in text form, or in JSON form if it starts with a brace. In text form `then` and a rule may follow: what
-            comes is then what the rule tells (`cluster/folding/`), with `Notify.facts`.
-    policy: what happens when the client does not keep up: "block", "drop_oldest", "drop_newest", "disconnect", or
-            "latest_per_key(attribute)", the name in backticks if it is no identifier. A new policy holds for what is
-            matched afterwards.
-    initial: "valid" if a new subscription is to get the valid publications that match it first, as NotifyValid; else
-             "none". For an open subscription, and in a durable session, it must be "none".
-    again:   it was open, or asked for, on an earlier connection; what its rule tells begins with `restarted` then.
-    """
+    """Open the subscription `number`, or atomically replace its filter if it is already open."""
 
     request: int
     number: int
+    """Chosen by the client, below 2**20, and kept across reconnects.
+
+    Do not reuse a number: notifications for the closed subscription may still be in flight.
+    """
     filter: str
+    """The filter as text, or as JSON if it starts with a brace.
+
+    Text may continue with `then` and a rule. The client then receives the rule's results, with `Notify.facts`.
+    """
     policy: str
+    """The slow-consumer policy. A change applies to publications matched afterwards.
+
+    One of "block", "drop_oldest", "drop_newest", "disconnect" and "latest_per_key(attribute)". Put the attribute in
+    backticks if it is not an identifier.
+    """
     initial: str = INITIAL_NONE
+    """"valid" first delivers the matching retained publications, as NotifyValid.
+
+    Must be "none" for an open subscription and in a durable session.
+    """
     again: bool = False
+    """Whether an earlier connection had requested this subscription. Its rule then emits `restarted` first."""
 
 
 class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
-    """Close the subscription `number`; after Done nothing of it arrives."""
+    """Close the subscription `number`. No notifications for it follow the Done reply."""
 
     request: int
     number: int
 
 
 class Consumed(Frame, frozen=True, array_like=True, tag=5, gc=False):
-    """How many notifications the application has taken since the connection began, which gives as much new credit.
+    """The total number of notifications consumed on this connection, which grants the broker new delivery credit.
 
-    In a durable session: the position up to which the client is done with all notifications.
+    In a durable session, `count` is the position up to which all notifications are acknowledged.
     """
 
     count: int
@@ -197,110 +209,101 @@ class Pong(Frame, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
-    """The client ends the connection. Everything that it has published is still delivered.
-
-    end_session: end the durable session as well; otherwise it is kept for the client's next connection.
-    expires_s:   for how long it is kept; 0 for as long as Hello has said.
-    """
+    """Close the connection cleanly. Everything that the client has published is still delivered."""
 
     end_session: bool = False
+    """Whether to delete the durable session instead of keeping it for the next connection."""
     expires_s: int = 0
+    """How long to keep the durable session. 0 uses the value from Hello."""
 
 
 class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
-    """The client's answer to Move: it has opened every subscription of this session at another connection point.
+    """The reply to Move: the client has reopened all its subscriptions at another connection point.
 
-    Notifications on their way here are still delivered; then the connection ends with Bye `moved`.
-
-    successor: from the Welcome of the new session, which then gets the state of this one's rules.
+    The old connection point delivers the notifications still in flight, then closes with Bye `moved`.
     """
 
     successor: int | None = None
+    """`Welcome.successor` of the new session, which receives this session's rule state."""
 
 
 class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
-    """The former connection of a client that has moved here has ended. Only if Welcome has a `successor`.
+    """Notify the new connection point that a migrating client's old connection has closed.
 
-    Until then the rules of subscriptions that it has opened `again` tell nothing here.
-
-    is_whole: the client has read that connection up to its Bye, so these rules can go on; else they tell `restarted`.
+    Sent only if Welcome had a `successor`. Until it arrives, the rules of the reopened subscriptions emit nothing.
     """
 
     is_whole: bool
+    """Whether the client read the old connection up to its Bye. If not, the rules emit `restarted`."""
 
 
 class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
-    """Of a durable session: the application is done with single notifications, or wants them again.
-
-    acknowledged: uint64, positions of those that it is done with, in any order.
-    refused:      uint64, positions of those that are to come again, flagged as redelivered, at most `max_deliver`
-                  times.
-    handed:       uint64, positions of those that the application has got once more, and has not acknowledged.
-    Positions that are settled already are ignored.
-    """
+    """Acknowledge or reject individual notifications of a durable session. Settled positions are ignored."""
 
     acknowledged: bytes
+    """uint64 positions of processed notifications, in any order."""
     refused: bytes
+    """uint64 positions of notifications to redeliver, up to `max_deliver` times."""
     handed: bytes = b""
+    """uint64 positions of notifications that were passed to the application and are not acknowledged yet."""
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
-    """End the validity of a publication of this client id: after Done no new subscription gets it.
+    """Withdraw a retained publication of this client id. After Done, no new subscription receives it.
 
-    instance: of the publisher when it sent it, None for any.
-    An unknown publication is no error. One that is sent again after this is matched as usual, and is not valid.
-
-    key: if it is not empty, it is the publication with this key that is meant, whoever published it.
+    An unknown publication is not an error. If it is retransmitted later, it is matched but not retained.
     """
 
     request: int
     instance: int | None
+    """The client instance that published it, or None for any."""
     sequence: int
     key: str = ""
+    """If not empty, withdraw the publication with this replacing key instead, from any publisher."""
 
 
 class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
-    """Of a durable session: exactly these subscriptions have no reader at present. Only if Welcome says `sets_aside`.
+    """Pause delivery for the durable subscriptions that have no reader. Requires `Welcome.sets_aside`.
 
-    Their notifications stay on disk, within the session's quota; they take no credit and delay nobody. After Done none
-    of them comes until a later SetAside leaves the subscription out, or another instance of the client connects.
-    While one of them still gets its valid publications, the request is refused with the code `serving`.
-
-    numbers: uint32, of the subscriptions.
-    kept:    uint64, positions of notifications for them that the application has and has not settled. All others that
-             the client was sent for these subscriptions come again later, under other positions and flagged.
+    Their notifications stay on disk within the session's quota, and neither use credit nor block others. Delivery
+    resumes when a later SetAside omits the subscription, or another instance of the client connects. The request is
+    refused with the code `serving` while one of the subscriptions is still receiving retained publications.
     """
 
     request: int
     numbers: bytes
+    """uint32 numbers of all paused subscriptions."""
     kept: bytes
+    """uint64 positions of their notifications that the application holds and has not acknowledged.
+
+    All other notifications already sent for these subscriptions are redelivered later under new positions.
+    """
 
 
 class Judge(Frame, frozen=True, array_like=True, tag=12, gc=False):
-    """Can the subscription `number` match anything like the recent publications? Only if Welcome says `judges`."""
+    """Ask whether a subscription can match publications like the recent ones. Requires `Welcome.judges`."""
 
     request: int
     number: int
 
 
 class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
-    """Define, remove or list conditions (`cluster/conditions/`). Only if Welcome says `defines`.
-
-    action: `define` is refused if the name has a different condition; `replace` is not.
-    filter: as in Subscribe, with a rule. of: the conditions whose results it takes in place of readings.
-    """
+    """Define, remove or list conditions (`cluster/conditions/`). Requires `Welcome.defines`."""
 
     request: int
     action: Literal["define", "replace", "remove", "list"]
+    """`define` is refused if the name already has a different definition, whereas `replace` overwrites it."""
     name: str = ""
     filter: str = ""
+    """A filter with a rule, as in Subscribe."""
     of: list[str] = []
+    """The conditions whose results are the input, instead of readings."""
 
 
 class TellAgain(Frame, frozen=True, array_like=True, tag=13, gc=False):
-    """Tell anew what the rule of the subscription `number` says at present, such as which conditions hold.
+    """Ask a subscription's rule to re-emit its current state, such as the keys for which its condition holds.
 
-    It comes as notifications whose facts are `initial`, after or before Done.
+    The results arrive before or after Done, as notifications with `Facts.initial` set.
     """
 
     request: int
@@ -308,122 +311,117 @@ class TellAgain(Frame, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
-    """Change the values of `$names`, in all of the client's subscriptions at once. Only if Welcome has a `context`.
-
-    values: by name, without the dollar sign; nil removes one. whole: names that are left out are removed too.
-    """
+    """Atomically change the values of `$names` in all of the client's subscriptions. Requires `Welcome.context`."""
 
     request: int
     values: dict[str, bool | int | float | str | None]
+    """Values by name, without the dollar sign. None removes a name."""
     whole: bool = False
+    """Whether to also remove all names that are not listed."""
 
 
 class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
-    """Extend the login by a new token of the same user, whose role applies from here on. Answered by TokenRenewed.
+    """Extend the login with a new token for the same user, whose role applies from now on.
 
-    Only if Welcome has `ends_in_ms`.
+    Requires `Welcome.ends_in_ms`. The reply is TokenRenewed.
     """
 
     token: str
 
     def __repr__(self) -> str:
-        """Leave the token out, as this may appear in a log."""
+        """Omit the token, because frames can appear in logs."""
         return "RenewToken()"
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
-        """As `__repr__`."""
+        """Omit the token when the `rich` package prints this frame."""
         return []
 
 
-# From the connection point --------------------------------------------------------------------------------
+# Frames sent by the connection point
 
 
 class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
-    """The login succeeded.
-
-    heartbeat_ms:        a Ping comes at least this often; a client that hears nothing for three of them reconnects.
-    publish_window:      publications that may be unacknowledged at once; publish_window_bytes: their payload bytes.
-    frame_bytes, attributes, string_bytes, subscriptions: the limits in force; beyond them a request is refused.
-    session: of a durable session, the same over all its connections.
-    resumed: whether the durable session was there before.
-    held:    uint32, the numbers of its subscriptions.
-    listed:  how many of them the Held frames describe that follow at once: none if Hello has named this session, else
-             all.
-    stores:  whether publications may ask for the acknowledgement `stored`.
-    sets_aside, judges: whether the connection point knows SetAside, and Judge.
-    flight_bytes: how many bytes of notifications may be sent that the client has not reported as consumed.
-    client_id:    the client id that counts, if it is not the one in Hello; else "".
-    replaces:     whether the connection point knows replacing keys.
-    context:      the values that the session has; None if the connection point does not know SetContext.
-    successor:    for a client that is `moving`, the name of this session in Moved.
-    defines:      whether the connection point knows Define.
-    ends_in_ms:   the time until the login's token expires, unless RenewToken extends it; None if it never ends.
-    """
+    """The reply to a successful login, with the broker's limits and capabilities."""
 
     version: int
     session: int
+    """The session number. A durable session keeps it across connections."""
     heartbeat_ms: int
+    """Maximum interval between pings. A client reconnects after three silent intervals."""
     publish_window: int
+    """Maximum number of unacknowledged publications."""
     publish_window_bytes: int
+    """Maximum payload bytes of unacknowledged publications."""
     frame_bytes: int
+    """This and the next three fields are the `client_limits` settings of the same names."""
     attributes: int
     string_bytes: int
     subscriptions: int
     resumed: bool = False
+    """Whether the durable session already existed."""
     held: bytes = b""
+    """uint32 numbers of the resumed session's subscriptions."""
     listed: int = 0
+    """The number of subscriptions in the Held frames that follow: 0 if Hello named this session, otherwise all."""
     stores: bool = False
+    """Whether publications may request the acknowledgement level `stored`."""
     sets_aside: bool = False
+    """Whether the broker supports SetAside."""
     judges: bool = False
+    """Whether the broker supports Judge."""
     flight_bytes: int = 1 << 20
+    """Maximum bytes of notifications sent and not yet reported as consumed."""
     client_id: str = ""
+    """The effective client id if it differs from the one in Hello, otherwise ""."""
     replaces: bool = False
+    """Whether the broker supports replacing keys."""
     context: dict[str, bool | int | float | str] | None = None
+    """The session's values of `$names`, or None if the broker does not support SetContext."""
     successor: int | None = None
+    """For a migrating client, the id of this session to send in Moved."""
     defines: bool = False
+    """Whether the broker supports Define."""
     ends_in_ms: int | None = None
+    """Time until the login token expires, or None if the login does not expire."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
-    """The answer to RenewToken. ends_in_ms: as in Welcome. refusal: why the token was refused, or ""."""
+    """The reply to RenewToken, with the new time until expiry. `refusal` is the reason for a rejection, or ""."""
 
     ends_in_ms: int | None
     refusal: str = ""
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
-    """Every publication up to `upto` is matched, and its notifications are in their subscribers' queues, or it is
-    rejected.
-
-    upto: 0 on a connection on which nothing was published yet: the frame tells of new credit alone.
-    window, window_bytes: the credit from now on, as in Welcome.
-    rejected: (sequence, reason) of publications that nobody receives. If the reason begins with "overloaded: ", the
-              publication was delivered, and only could not be stored, as the disk was full.
-    not_kept: (sequence, reason) of publications that were delivered, and could not be kept for later subscribers.
-    """
+    """Cumulative acknowledgement: each publication up to `upto` is either queued for its subscribers or rejected."""
 
     upto: int
+    """0 if nothing was published on this connection yet, in which case the frame only updates the credit."""
     window: int
+    """With `window_bytes`, the new publish window, as in Welcome."""
     window_bytes: int
     rejected: list[tuple[int, str]]
+    """(sequence, reason) of undelivered publications.
+
+    A reason that starts with "overloaded: " means that the publication was delivered, but the disk was too full to
+    store it.
+    """
     not_kept: list[tuple[int, str]] = []
+    """(sequence, reason) of publications that were delivered but could not be retained for later subscribers."""
 
 
 class Done(Frame, frozen=True, array_like=True, omit_defaults=True, tag=67, gc=False):
-    """The request is in effect: an opened subscription matches all that is published from now on; a closed one is
-    gone.
-
-    warning: why the subscription will not get something that it asks for.
-    """
+    """The request has taken effect. For example, a new subscription matches everything published from now on."""
 
     request: int
     warning: str = ""
+    """Explains why the subscription will not receive some of the publications that it asks for."""
 
 
 class Refused(Frame, frozen=True, array_like=True, tag=68, gc=False):
-    """The request has failed and changed nothing.
+    """The request failed and changed nothing.
 
-    position, limit: as in FilterError; with the code `policy` the position is one in the policy's text.
+    `position` and `limit` are as in FilterError. With the code `policy`, the position refers to the policy's text.
     """
 
     request: int
@@ -434,80 +432,82 @@ class Refused(Frame, frozen=True, array_like=True, tag=68, gc=False):
 
 
 class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the rule of a subscription says of a notification.
-
-    number:  1, 2, 3 ... of this subscription, as long as its state lasts. what: entered, left, silent, back, reading,
-             urgent, report, full, restarted or ended.
-    key:     whom it is about, as `per` says; None where the rule has no keys.
-    at_us:   when it became true, microseconds since 1970; since_us: since when what began, or has ended, was so, or 0.
-    rank:    its place in a `top`, from 1, or 0. late: the reading came after its time had been dealt with.
-    initial: it was so before, and is told as TellAgain has asked for it.
-    """
+    """The metadata that a subscription's rule attaches to each notification that it emits."""
 
     number: int
+    """Counts this subscription's results from 1, and restarts when the rule loses its state."""
     what: str
+    """One of entered, left, silent, back, reading, urgent, report, full, restarted and ended."""
     key: list[bool | int | float | str] | None
+    """The values of the rule's `per` attributes, or None if the rule has no keys."""
     at_us: int
+    """When the event occurred, in Unix microseconds."""
     since_us: int = 0
+    """When the reported state began, in Unix microseconds, or 0."""
     rank: int = 0
+    """The position in a `top`, from 1, or 0."""
     late: bool = False
+    """Whether the reading arrived after the rule's clock had passed its timestamp."""
     initial: bool = False
+    """Whether this repeats existing state in reply to TellAgain."""
 
 
 class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
-    """Notifications in delivery order, one per publication, as columns.
+    """A batch of notifications in delivery order, stored as columns with one entry per notification.
 
-    runs:      (publisher, instance, time_us) of consecutive publications. instance: as in the publisher's Hello.
-               time_us: when a connection point accepted them, microseconds since 1970.
-    run:       uint32 per notification, an index into runs.
-    sequence:  uint64 per notification, the publisher's number.
-    lengths:   uint32 per notification, its bytes in payload.
-    matches:   uint32 per notification, how many of `numbers` are its own.
-    numbers:   uint32, the client's own numbers of the subscriptions that match.
-    positions:   in a durable session: uint64 per notification, its number in the session, from 1 on, which it keeps
-                 when it comes again. They rise, except for those that the client has refused.
-    redelivered: in a durable session: a byte per notification. Bit 0: it may have been delivered before. Bit 1: it is a
-                 valid publication that the subscription gets first.
-    facts:       for what a rule tells, one for each notification; then each is for one subscription. It may tell the
-                 same publication again, and an older one after newer ones of its publisher. Else empty.
-
-    A report, or silence of a key of which nothing was ever heard, is no publication: its publisher is "", its sequence
-    0, and its payload what the report says. The payload of `ended` has `code`, `reason` and `limit`, as in Refused: the
-    rule has reached a limit beyond which what it tells would be wrong, and tells nothing more.
+    A rule's report, or a `silent` event for a key that was never seen, has no source publication: its publisher is "",
+    its sequence is 0, and its payload holds the reported values. `ended` means that the rule has stopped at a limit
+    beyond which its results would be wrong. Its payload has `code`, `reason` and `limit`, as in Refused.
     """
 
     runs: list[tuple[str, int, int]]
+    """(publisher, instance, acceptance time in Unix microseconds) for each run of consecutive publications."""
     run: bytes
+    """uint32 index into `runs`."""
     sequence: bytes
+    """uint64 sequence number given by the publisher."""
     lengths: bytes
+    """uint32 size in `payload`."""
     matches: bytes
+    """uint32 count of the notification's entries in `numbers`."""
     numbers: bytes
+    """uint32 numbers of the matching subscriptions, concatenated."""
     payload: bytes
     positions: bytes = b""
+    """Durable sessions only: uint64 position in the session, from 1.
+
+    Positions increase, except that a notification keeps its position when it is redelivered.
+    """
     redelivered: bytes = b""
+    """Durable sessions only: one byte of flags. Bit 0: possibly delivered before. Bit 1: a retained publication."""
     facts: list[Facts] = []
+    """Rule results only: one entry per notification, each of which is then for a single subscription.
+
+    A rule may emit a publication more than once, and out of its publisher's order.
+    """
 
 
 class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
-    """Notifications that were dropped since the last such frame, as the client did not keep up.
+    """Reports notifications dropped since the previous Dropped frame, with one frame per reason.
 
-    It comes at most ten times a second, and besides before a Notify, a Done or a Bye that would otherwise overtake it.
-
-    reason: why; there is a frame for each. "drop_oldest": the queue was full, or a subscription with latest_per_key had
-            reached its limit, and the oldest were removed. "drop_newest": they came when the queue was full.
-            "latest_per_key": a newer one with the same value waits. In a durable session also "quota": its quota on
-            disk was full. "max_deliver": delivered as often as allowed, never acknowledged, and now in the dead-letter
-            file. "closed": the subscription is closed, which is no loss.
-    notifications: how many.
-    counts:    (number of the subscription, how many of its notifications). Their sum may be higher than
-               `notifications`, as one may match several subscriptions.
-    positions: uint64, those of them that the client was sent and has not settled: they do not come again.
+    It is sent at most ten times a second, and also before any Notify, Done or Bye that would otherwise overtake it.
     """
 
     reason: str
+    """Why they were dropped.
+
+    drop_oldest     evicted from a full queue, or from a `latest_per_key` subscription at its limit
+    drop_newest     arrived while the queue was full
+    latest_per_key  replaced by a newer notification with the same key
+    quota           the durable session's disk quota was full
+    max_deliver     reached the durable session's delivery limit and went to the dead-letter file
+    closed          the durable subscription was closed, so this is not a loss
+    """
     notifications: int
     counts: list[tuple[int, int]]
+    """(subscription number, count) pairs. A notification is counted for every subscription that it matched."""
     positions: bytes = b""
+    """uint64 positions of dropped notifications that were sent but not acknowledged. They are not redelivered."""
 
 
 class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
@@ -515,51 +515,53 @@ class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
 
 
 class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
-    """The connection closes after this frame.
+    """The broker closes the connection after this frame.
 
-    code: malformed, version, login, expired, client_id, timeout, too_large, too_many, over_credit, taken_over, moved,
-          slow, shutdown, redirect, unavailable, durable. `login`: the user may not log in. `expired`: the time of its
-          token is over. `moved`: another connection of the same instance has taken over. `redirect`:
-          the durable session is kept by the connection point at `address` (host:port). `unavailable`: that one is not
-          running, or not known yet. `durable`: the session cannot be durable as Hello asks for it.
-    A client reconnects after shutdown, timeout, slow, moved, too_many, redirect and unavailable only; after expired if
-    it has another token; and for a while after `login` in answer to Hello, if it has been logged in before.
+    A client reconnects after the codes in RECONNECT_CODES, and after `expired` if it has a new token. If it has logged
+    in successfully before, it also retries for a while when Hello is answered with `login`.
     """
 
     code: str
+    """Why the connection closes: malformed, version, client_id, timeout, too_large, too_many, over_credit, taken_over,
+    slow, shutdown, or one of these:
+
+    login        authentication failed
+    expired      the login token has expired
+    moved        another connection of the same client instance has taken over
+    redirect     the durable session is stored at the connection point at `address` (host:port)
+    unavailable  the durable session's connection point is not running or not known yet
+    durable      the durable session that Hello requested cannot be provided
+    """
     reason: str
     address: str = ""
 
 
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
-    """This connection point is about to leave: open a session at one of these addresses, then send Moved here.
+    """This connection point is being removed: open a session at one of `addresses` (host:port), then send Moved here.
 
-    addresses: `host:port` of each. Until then everything here goes on as before. A client that stays gets Bye
-               `shutdown`.
+    The connection works normally until then. A client that does not migrate eventually receives Bye `shutdown`.
     """
 
     addresses: list[str]
 
 
 class Held(Frame, frozen=True, array_like=True, tag=74, gc=False):
-    """Some subscriptions that a resumed session holds: (number, filter as it was asked for, policy)."""
+    """A batch of a resumed durable session's subscriptions, as (number, original filter text, policy)."""
 
     subscriptions: list[tuple[int, str, str]]
 
 
 class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
-    """Publications that were valid when the subscription `number` was opened and that match it, as columns.
+    """A batch of retained publications that match the new subscription `number`, in the columns of Notify.
 
-    They come after its Done and before any Notify, those of a publisher's instance in their order. Those of several
-    subscriptions may alternate. Each counts as a notification for Consumed.
-    After a SetContext more may come: those that the subscription matches with the new values.
-
-    last: whether these are the last ones; such a frame may be empty.
-    runs, run, sequence, lengths, payload: as in Notify.
+    These frames follow the subscription's Done and precede its first Notify. They preserve each publisher instance's
+    order, may interleave with those of other subscriptions, and count towards Consumed. After SetContext, more may
+    follow that match the new values.
     """
 
     number: int
     last: bool
+    """Whether this is the final batch, which may be empty."""
     runs: list[tuple[str, int, int]]
     run: bytes
     sequence: bytes
@@ -568,49 +570,49 @@ class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
 
 
 class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A rule that the cluster runs, and whose results it publishes.
-
-    text:  its filter and rule. of: the conditions whose results it takes.
-    kind:  "defined", "configured", or "shared" for the rule of subscriptions. user: who defined it, or "".
-    state: "starting", "running", "paused" or "failed"; reason: why it is paused or has failed.
-    """
+    """A named rule that the cluster runs and whose results it publishes."""
 
     name: str
     text: str
+    """The filter and the rule."""
     of: tuple[str, ...]
+    """The names of the conditions whose results are its input."""
     kind: str
+    """One of "defined", "configured", and "shared" for a rule that subscriptions share."""
     user: str
+    """The user who defined it, or ""."""
     state: str
+    """One of "starting", "running", "paused" and "failed"."""
     reason: str
+    """Why it is paused or has failed."""
 
 
 class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
-    """The answer to Define: what was defined, removed or listed."""
+    """The reply to Define, with the conditions that were defined, removed or listed."""
 
     request: int
     conditions: list[DefinedCondition]
 
 
 class Judged(Frame, frozen=True, array_like=True, tag=76, gc=False):
-    """The answer to Judge.
-
-    possible:     whether a publication with such attributes can match.
-    publications: how many recent ones were looked at.
-    misfits:      the conditions that cannot hold, as `cluster.language.Misfit`: attribute, publications, how many of
-                  them had it, the types that it had, the types that the filter asks for, and a similar name, or "".
-    """
+    """The reply to Judge: whether the subscription can match publications like the recent ones."""
 
     request: int
     possible: bool
     publications: int
+    """The number of recent publications examined."""
     misfits: list[tuple[str, int, int, list[str], list[str], str]]
+    """The predicates that cannot be true, each as the fields of `cluster.language.Misfit`.
+
+    (attribute, publications examined, publications with the attribute, types seen, types required, similar name or "")
+    """
 
 
-# Frames for MQTT connections only; SDK clients may not send them ------------------------------------------
+# Frames for MQTT connections only; SDK clients may not send them
 
 
 class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
-    """Store these packet identifiers; None frees one. Done comes when that is on disk, unless `request` is 0."""
+    """Persist MQTT packet identifiers; None frees one. Done follows once they are on disk, unless `request` is 0."""
 
     request: int
     sent: dict[int, SentMessage | None] = {}
@@ -618,7 +620,7 @@ class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
 
 
 class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
-    """Replace the session's will. begins_anew: first publish the former one, and free all packet identifiers."""
+    """Replace the session's will. With `begins_anew`, first publish the old will and free all packet identifiers."""
 
     will: DetachedPublication | None
     delay_s: int = 0
@@ -626,9 +628,9 @@ class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
 
 
 class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
-    """Repeat a publication of an earlier connection. Done comes when it is acknowledged, or Refused.
+    """Retransmit a publication from an earlier connection. The reply is Done once it is acknowledged, or Refused.
 
-    request: 0 for the will of a clean session, which gets no answer.
+    `request` is 0 for the will of a clean session, which gets no reply.
     """
 
     request: int
@@ -636,17 +638,15 @@ class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class EndTurn(Frame, frozen=True, array_like=True, tag=33, gc=False):
-    """End the turn of an MQTT client whose connection has parsed many topic filters. Answered by Done.
-
-    cost_us: what is taken off the budget for filters; unless it is 0, Done waits for that budget too.
-    """
+    """Yield to other clients after an MQTT connection has parsed many topic filters. The reply is Done."""
 
     request: int
     cost_us: int
+    """CPU time to charge to the filter budget. If it is not 0, Done also waits for that budget."""
 
 
 class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
-    """Before Welcome: the packet identifiers in use. gone: positions in `sent` that the session has no more."""
+    """Sent before Welcome: the packet identifiers in use. `gone` lists positions in `sent` that no longer exist."""
 
     sent: dict[int, SentMessage]
     received: dict[int, ReceivedMessage]
@@ -695,8 +695,8 @@ ServerFrame = (
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})
-"""After these codes of Bye a client connects again.
+"""The Bye codes after which a client reconnects.
 
-`moved`: when a client changes its connection point, the coordinator may hear of the older session last and end the
-newer one. `too_many`: very many clients came at once, and there is room again in a moment.
+`moved` is included because, during a migration, the coordinator may learn of the older session last and close the newer
+one. `too_many` is included because a burst of connections soon passes.
 """

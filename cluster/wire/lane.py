@@ -1,23 +1,20 @@
-"""One lane: two machines, each message between them once and in order, whatever happens to the wire.
+"""A lane: exactly-once, ordered message delivery between two processes, across reconnects.
 
-A lane joins two incarnations and outlives its connections. Each end numbers its messages from 1, keeps what is not
-acknowledged, and sends again from the first missing one after a reconnect. The receiver takes exactly the next
-number: smaller ones are doubles and dropped, larger ones mean that something in between is missing and are dropped
-too (go-back-N: on TCP it cannot happen within a connection, so a reorder window would be code without a use).
+Each end numbers its messages from 1, buffers them until they are acknowledged, and retransmits from the first missing
+one after a reconnect. The receiver accepts only the next expected number, and drops duplicates and messages after a
+gap. This is go-back-N with cumulative acknowledgements. TCP does not reorder within a connection, so a reorder buffer
+is unnecessary.
 
-Frames on the wire: how many bytes follow (a little-endian uint32), a kind byte, a uint64, and for data the message.
+A frame is a little-endian uint32 length, a kind byte, a uint64, and the message if there is one:
 
     DATA  sequence  message
-    ACK   upto      everything up to here was handled; it also moves the window
+    ACK   upto      all messages up to this number were handled
 
-The window bounds what is unacknowledged, in messages and in bytes; what does not fit waits in `backlog`. An
-acknowledgement is sent when an eighth of the window has come in, else with the next tick, so that a quiet lane
-pays one small frame a tick and a busy one a frame for many.
+A window limits the unacknowledged messages and bytes, and further messages wait in a backlog. The receiver acknowledges
+after an eighth of the window, or at the next tick.
 
-Fencing: the handshake, which the shell does, names both incarnations. A `Lane` serves one pair of them, so messages of
-an older incarnation never reach a newer one.
-
-Source: go-back-N with cumulative acknowledgement and credit, as in TCP; the incarnation is Birman's.
+Fencing: the handshake, which the shell performs, names the incarnations (as in Birman's work) of both processes. A
+`Lane` serves one pair of incarnations, so messages from before a restart never reach the new process.
 """
 
 from __future__ import annotations
@@ -33,20 +30,20 @@ HEADER_BYTES = _HEADER.size
 _frame_start = struct.Struct("<IBQ").pack
 
 COPIED_BYTES = 1 << 16
-"""A larger message is handed on as a view of its frame."""
+"""Messages of this size or more are returned as a memoryview instead of being copied."""
 WINDOW_MESSAGES = 4096
 WINDOW_BYTES = 32 << 20
 
 
 class Lane:
-    """One end of a lane; both directions.
+    """One end of a bidirectional lane, without I/O.
 
-    `send` and `receive` gather what must go out; `poll` hands it over. Between them `sent` <= `acknowledged` plus the
-    window. Without a connection (`connected` false) `poll` gives nothing and `backlog` grows: who sends is
-    held back by the ends' own windows.
+    `send` and `receive` buffer outgoing frames, and `poll` returns them. While the lane is disconnected, messages
+    accumulate in the backlog, which only the senders' own flow control bounds.
 
-    resend_ms: go back after this long without an acknowledgement while connected; None on a transport that
-               does not lose (TCP), where a resend would only answer a slow peer with more work.
+    Args:
+        resend_ms: The retransmission timeout while connected. Use None on a lossless transport such as TCP, where
+            retransmitting would only add to a slow peer's load.
     """
 
     def __init__(
@@ -60,11 +57,11 @@ class Lane:
         assert window_bytes >= 1, "a lane without a window"
         self._window_messages = window_messages
         self._window_bytes = window_bytes
-        self._tell_messages = window_messages // 8
-        self._tell_bytes = window_bytes // 8
+        self._ack_after_messages = window_messages // 8
+        self._ack_after_bytes = window_bytes // 8
         self._resend_ms = resend_ms
         self.connected = False
-        # Sending: sequences up to `_acknowledged` are done with, `_flight` follows, then `_backlog`.
+        # Send side: sequence numbers up to `_acknowledged` are confirmed, then come `_flight` and `_backlog`.
         self._acknowledged = 0
         self._flight: deque[bytes] = deque()
         self._flight_bytes = 0
@@ -72,37 +69,38 @@ class Lane:
         self._backlog_bytes = 0
         self._out: list[bytes] = []
         self._progress_ms: int | None = None
-        self._least: tuple[int, int] | None = None  # messages and bytes held, when a confirmation came
-        # Receiving: everything up to `_received` was given to the machine, up to `_told` the peer knows.
+        self._least: tuple[int, int] | None = None  # minimum (messages, bytes) buffered after an ACK
+        # Receive side: messages up to `_received` were delivered, and those up to `_ack_sent` were acknowledged.
         self._received = 0
-        self._told = 0
-        self._untold_bytes = 0
+        self._ack_sent = 0
+        self._bytes_since_ack = 0
         self.duplicates = 0
         self.resent = 0
 
-    # Sending -----------------------------------------------------------------------------------------------
+    # Sending
 
     @property
     def backlog(self) -> int:
-        """Messages that wait for the window or for a connection."""
+        """The number of messages waiting for window space or a connection."""
         return len(self._backlog)
 
     @property
     def held_bytes(self) -> int:
-        """Bytes kept for sending or resending."""
+        """The bytes buffered for transmission or retransmission."""
         return self._flight_bytes + self._backlog_bytes
 
     def take_backlog(self) -> tuple[int, int]:
-        """Return how many messages, and bytes, the peer has not handled: the fewest since the last call.
+        """Return the minimum unacknowledged (messages, bytes) since the last call.
 
-        They are counted when an acknowledgement comes, as before it handled messages look as if they were not.
+        The backlog is sampled when an acknowledgement arrives. Between acknowledgements, it would include messages that
+        the peer has already handled.
         """
         now = (len(self._flight) + len(self._backlog), self.held_bytes)
         least, self._least = self._least, None
         return now if least is None else min(now, least)
 
     def send(self, message: bytes) -> None:
-        """Put a message on the lane; it is kept until the peer has handled it."""
+        """Queue a message, and buffer it until the peer acknowledges it."""
         if not self._backlog and self.connected and self._fits(len(message)):
             self._launch(message)
         else:
@@ -127,39 +125,37 @@ class Lane:
             self._launch(message)
 
     def poll(self) -> list[bytes]:
-        """Return what to write now: frames in pieces, of data first the length and the header, then the message.
-
-        The caller owns the list.
-        """
+        """Return the chunks of bytes to write now. The caller takes ownership of the list."""
         out = self._out
         if out:
             self._out = []
         return out
 
-    # Connections -------------------------------------------------------------------------------------------
+    # Connections
 
     @property
     def received(self) -> int:
-        """The last sequence taken from the peer; each end tells the other in the handshake."""
+        """The last sequence number received from the peer, which each end reports in the handshake."""
         return self._received
 
     def connect(self, peer_received: int) -> None:
-        """Begin with a new connection. peer_received: the last sequence that the peer has.
+        """Resume on a new connection, retransmitting everything after the sequence number `peer_received`.
 
-        Raises: CodecError if that is less than it has acknowledged, or more than was sent.
+        Raises:
+            CodecError: `peer_received` is below the peer's last acknowledgement or above the last message sent.
         """
         if peer_received < self._acknowledged:
             raise CodecError(f"has taken {peer_received}, and acknowledged {self._acknowledged} before")
         self._settle(peer_received)
         self.connected = True
-        self._told = self._received
-        self._untold_bytes = 0
+        self._ack_sent = self._received
+        self._bytes_since_ack = 0
         self._progress_ms = None
         self._go_back()
         self._refill()
 
     def disconnect(self) -> None:
-        """End the connection. Messages that were polled may be lost; they are kept and sent again."""
+        """Mark the connection as lost. Unacknowledged messages are retransmitted after the next `connect`."""
         self.connected = False
         self._out.clear()
 
@@ -178,10 +174,10 @@ class Lane:
             self._acknowledged += 1
             self._progress_ms = None
 
-    # Receiving ---------------------------------------------------------------------------------------------
+    # Receiving
 
     def receive(self, body: bytes) -> bytes | memoryview | None:
-        """Take one frame's body, without its length; return its message if it is the next one. Raises CodecError."""
+        """Handle a frame body, and return its message if it is next in sequence. Raises CodecError if malformed."""
         if len(body) < HEADER_BYTES:
             raise CodecError(f"a lane frame of {len(body)} bytes, the header alone has {HEADER_BYTES}")
         kind, number = _HEADER.unpack_from(body)
@@ -196,30 +192,30 @@ class Lane:
             raise CodecError(f"a lane frame of kind {kind}")
         if number != self._received + 1:
             self.duplicates += number <= self._received
-            # Say where we are: after a loss the sender learns it, after a double it is harmless.
-            self._tell()
+            # Repeat the last acknowledgement: it reveals a gap to the sender, and is harmless after a duplicate.
+            self._send_ack()
             return None
         self._received = number
-        self._untold_bytes += len(body)
-        if number - self._told >= self._tell_messages or self._untold_bytes >= self._tell_bytes:
-            self._tell()
+        self._bytes_since_ack += len(body)
+        if number - self._ack_sent >= self._ack_after_messages or self._bytes_since_ack >= self._ack_after_bytes:
+            self._send_ack()
         return body[HEADER_BYTES:] if len(body) < COPIED_BYTES else memoryview(body)[HEADER_BYTES:]
 
-    def _tell(self) -> None:
-        self._told = self._received
-        self._untold_bytes = 0
+    def _send_ack(self) -> None:
+        self._ack_sent = self._received
+        self._bytes_since_ack = 0
         self._out.append(_frame_start(HEADER_BYTES, ACK, self._received))
 
     def tick(self, now_ms: int) -> None:
-        """Acknowledge what is not acknowledged yet, and send again if `resend_ms` is over."""
+        """Send any pending acknowledgement, and retransmit if `resend_ms` has elapsed without progress."""
         if not self.connected:
             return
-        if self._told < self._received:
-            self._tell()
+        if self._ack_sent < self._received:
+            self._send_ack()
         if self._resend_ms is not None and self._flight:
             if self._progress_ms is None:
                 self._progress_ms = now_ms
             elif now_ms - self._progress_ms >= self._resend_ms:
                 self._progress_ms = now_ms
                 self._go_back()
-                self._tell()  # going back has thrown away what was to be told
+                self._send_ack()  # `_go_back` cleared the buffered acknowledgement

@@ -1,4 +1,4 @@
-"""What a kept MQTT session stores besides subscriptions and notifications: packet identifiers in use, and the will."""
+"""The MQTT-specific state of a persistent session: the packet identifiers in use, and the will."""
 
 from __future__ import annotations
 
@@ -6,63 +6,55 @@ import msgspec
 
 
 class SentMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A PUBLISH of QoS 1 or 2 that was sent to the client.
-
-    position: of its notification in the session. copy: tells apart the PUBLISH packets of one notification.
-    due:      the type of the packet that the client has to send next; 0 when the exchange is complete.
-    """
+    """An outgoing PUBLISH of QoS 1 or 2."""
 
     position: int
+    """The position of its notification in the durable session."""
     copy: int
+    """Distinguishes several PUBLISH packets for the same notification."""
     due: int
+    """The packet type expected next from the client, or 0 when the exchange is complete."""
 
 
 class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
-    """A PUBLISH of QoS 2 that came from the client, whose PUBREL has not come.
-
-    instance, sequence: under which it was published. checksum: of topic and payload.
-    is_acknowledged:    the cluster has acknowledged it. Noted only for a retained one.
-    """
+    """An incoming PUBLISH of QoS 2 that is waiting for its PUBREL, with the id under which it was published."""
 
     instance: int
     sequence: int
     checksum: int
+    """A checksum of the topic and payload."""
     is_acknowledged: bool = False
+    """Whether the cluster has acknowledged the publication. Recorded only for retained messages."""
 
 
 class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A publication that is not numbered with those of the client's present connection.
-
-    key: its replacing key, or "". With `valid_for_ms` 0, what is valid under that key is withdrawn.
-    """
+    """A publication, such as a will, that is outside the sequence numbering of the client's current connection."""
 
     instance: int
     sequence: int
     payload: bytes
     valid_for_ms: int
     key: str
+    """The replacing key, or "". If `valid_for_ms` is 0, the retained publication with this key is withdrawn."""
 
 
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a token or the directory has granted to one login.
-
-    role: "" if the file names the user's role.
-    source: `tokens` or `hook`. terms: a digest of what that section of the file said then.
-    """
+    """The role that a token or the user directory granted to one login."""
 
     role: str
+    """Empty if the users file defines the user's role."""
     source: str
+    """The section of the users file that allowed the login: `tokens` or `hook`."""
     terms: bytes
+    """A digest of that section at the time of the login."""
 
 
 class MqttState(msgspec.Struct, array_like=True):
-    """sent, received: by packet identifier. will_delay_s: from the end of the connection to the will.
-
-    guest: the login of whoever has left the will; None for a secret or a certificate, and without users.
-    """
+    """A persistent MQTT session's will, and its unfinished QoS exchanges by packet identifier."""
 
     sent: dict[int, SentMessage] = {}
     received: dict[int, ReceivedMessage] = {}
     will: DetachedPublication | None = None
     will_delay_s: int = 0
     guest: GuestLogin | None = None
+    """The token or directory login that set the will. None for other logins and without authentication."""

@@ -1,8 +1,8 @@
-"""How a result of a defined condition is written as attributes, and read back by the SDK.
+"""Encode the result of a defined condition as attributes, and decode it in the SDK.
 
-A result is an ordinary publication of the publisher `condition/NAME`. What the rule says about it (`Facts`) stands in
-attributes, so that filters can ask for it. Those of a shared rule have a null character before their names, and the SDK
-removes them: its subscribers see the reading's own attributes alone, as they would without sharing.
+A result is an ordinary publication from the publisher `condition/NAME`. The rule's metadata (`Facts`) is stored in
+attributes, so that filters can test it. For a shared rule, these attribute names start with a null character and the
+SDK removes them, so subscribers see the same attributes as they would without sharing.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
 SHARED_PREFIX: Final = "shared:"
-"""The names of shared rules begin with it, and no others."""
+"""The name prefix reserved for shared rules."""
 HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
-"""Says under which permission the condition has received its readings."""
+"""The attribute that identifies the permission under which the condition received its readings."""
 PER_ATTRIBUTE: Final = CONTENT
-"""Lists the attributes whose value in the result is that of every reading behind it, as `per_text` writes them.
+"""The attribute that lists the attributes whose value is the same in the result and in all its input readings.
 
-It is for permissions (`users/result_grants.py`), and no subscriber is to see it. So it has the name of the content,
-which only the results of shared rules have: every reader removes that with `take_content`, released SDKs included, and
-finds no content in a text that begins with PER_SEPARATOR.
+Permissions use it (`users/result_grants.py`), and subscribers must not see it. It therefore reuses the name of the
+content attribute, which otherwise only the results of shared rules have. Every reader, including released SDKs, removes
+that attribute with `take_content`, which ignores text that starts with PER_SEPARATOR.
 """
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
-"""Results that report the loss of a condition's state, and contain nothing of any reading."""
+"""The kinds of result that report the loss of a condition's state and contain no data from readings."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
-"""The replacing keys of results begin with it."""
+"""Prefix of the replacing keys of condition results."""
 
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)
@@ -46,17 +46,17 @@ def _prefix(name: str) -> str:
 
 
 def reserved_names(name: str) -> frozenset[str]:
-    """Return the attribute names that the results of this condition do not take over from a reading."""
+    """Return the attribute names that the condition's results reserve, and therefore do not copy from a reading."""
     return _RESERVED[_prefix(name)]
 
 
 def per_text(*names: str) -> str:
-    """Return the value of PER_ATTRIBUTE. It contains the text for a single name exactly if it lists that name."""
+    """Encode attribute names for PER_ATTRIBUTE. `per_text(name)` is a substring exactly when `name` is listed."""
     return PER_SEPARATOR + "".join(name + PER_SEPARATOR for name in names)
 
 
 def fact_attributes(name: str, scope: str, facts: Facts) -> dict[str, Any]:
-    """Return the attributes that carry the facts of a result of the condition `name`."""
+    """Encode the metadata of a result of the condition `name` as attributes."""
     values: dict[str, Any] = {NAME_ATTRIBUTE: name, "what": facts.what, "at": facts.at_us / 1e6}
     if facts.key is not None and len(facts.key) == 1:
         values["key"] = facts.key[0]
@@ -70,7 +70,7 @@ def fact_attributes(name: str, scope: str, facts: Facts) -> dict[str, Any]:
 
 
 def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Facts | None:
-    """Return the facts of a result, and remove the hidden attributes; None for any other publication."""
+    """Decode a condition result's metadata and remove its hidden attributes. Return None for other publications."""
     if not publisher.startswith(PUBLISHER_PREFIX) or SCOPE_ATTRIBUTE not in attributes:
         return None
     if _prefix(publisher.removeprefix(PUBLISHER_PREFIX)):

@@ -1,8 +1,8 @@
-"""Which sequences have come: `Ranges` keeps a set of numbers, `Watermarks` the last one of each publisher.
+"""Track sequence numbers: `Ranges` stores a set of them, and `Watermarks` the highest from each publisher.
 
-Watermarks find what comes twice after a fault. A publisher's publications come everywhere in the order of their
-sequences, also those that are sent again. So one at or below the last sequence that came is a double, or was overtaken
-by a later one and is not to be delivered any more.
+Watermarks deduplicate after a failure. A publisher's publications arrive in sequence order everywhere, even when they
+are retransmitted. A publication at or below the watermark is therefore a duplicate, or was overtaken by a later one and
+must no longer be delivered.
 """
 
 from __future__ import annotations
@@ -13,14 +13,11 @@ from collections.abc import ItemsView, Iterable, Sequence
 from typing import Any
 
 Key = tuple[str, int]
-"""A publisher and its instance."""
+"""A publisher's client id and instance number."""
 
 
 class Ranges:
-    """A set of numbers, kept as ranges (first, last): small where neighbours are mostly in it together.
-
-    The ranges ascend, and no two overlap or touch.
-    """
+    """A set of integers stored as sorted, inclusive (first, last) ranges that neither overlap nor touch."""
 
     def __init__(self, ranges: Iterable[tuple[int, int]] = ()) -> None:
         self._first: list[int] = []
@@ -31,7 +28,7 @@ class Ranges:
         self.check()
 
     def __len__(self) -> int:
-        """Return how many ranges there are."""
+        """Return the number of ranges, not of integers."""
         return len(self._first)
 
     def __contains__(self, number: int) -> bool:
@@ -39,15 +36,14 @@ class Ranges:
         return place >= 0 and number <= self._last[place]
 
     def below(self, number: int) -> int:
-        """Return how many ranges begin at or below the number."""
+        """Return the number of ranges that start at or below `number`."""
         return bisect_right(self._first, number)
 
     def pairs(self) -> list[tuple[int, int]]:
-        """Return the ranges."""
         return list(zip(self._first, self._last, strict=True))
 
     def add_all(self, first: int, last: int) -> None:
-        """Put all numbers from `first` to `last` in, none of which is."""
+        """Add the integers from `first` to `last`, none of which may be in the set already."""
         assert first <= last, f"a range from {first} to {last}"
         place = bisect_right(self._first, first)
         assert place == 0 or self._last[place - 1] < first, f"{first} is in already"
@@ -62,7 +58,7 @@ class Ranges:
             self._last.insert(place, last)
 
     def add(self, number: int) -> None:
-        """Put a number in. Cost: O(log n) to find the place, O(n) words to move."""
+        """Add an integer, with an O(log n) search and an O(n) list insertion."""
         place = bisect_right(self._first, number)
         if place and number <= self._last[place - 1]:
             return
@@ -80,7 +76,7 @@ class Ranges:
             self._last.insert(place, number)
 
     def add_range(self, first: int, last: int) -> None:
-        """Put in all numbers from first to last. Cost: as `add`."""
+        """Add the integers from `first` to `last`, merging with existing ranges."""
         low = bisect_left(self._last, first - 1)
         high = bisect_right(self._first, last + 1)
         if low < high:
@@ -89,21 +85,21 @@ class Ranges:
         self._last[low:high] = [last]
 
     def forget(self, upto: int) -> None:
-        """Take out everything at or below the number."""
+        """Remove all integers at or below `upto`."""
         place = bisect_left(self._last, upto + 1)
         del self._first[:place], self._last[:place]
         if self._first and self._first[0] <= upto:
             self._first[0] = upto + 1
 
     def check(self) -> None:
-        """Assert what always holds."""
+        """Assert that the ranges are sorted and neither overlap nor touch."""
         for place, (first, last) in enumerate(zip(self._first, self._last, strict=True)):
             assert first <= last, f"a range from {first} to {last}"
             assert place == 0 or self._last[place - 1] < first - 1, f"{first} touches the range before it"
 
 
 class Watermarks:
-    """Publisher and instance -> the last sequence that came; of the `limit` publishers that were heard last."""
+    """The highest sequence number seen from each of the `limit` most recently active publisher instances."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -113,21 +109,19 @@ class Watermarks:
         return len(self._upto)
 
     def copy(self) -> Watermarks:
-        """Return one that goes its own way from here."""
         twin = Watermarks(self._limit)
         twin._upto = self._upto.copy()
         return twin
 
     def items(self) -> ItemsView[Key, int]:
-        """Return every publisher with the last sequence that came."""
         return self._upto.items()
 
     def upto(self, key: Key) -> int:
-        """Return the last sequence that came, 0 for none."""
+        """Return the highest sequence number seen from the publisher, or 0."""
         return self._upto.get(key, 0)
 
     def raise_to(self, key: Key, sequence: int) -> bool:
-        """Take note of a publication; tell whether it is new."""
+        """Record a publication, and return whether it is new rather than a duplicate."""
         if sequence <= self._upto.get(key, 0):
             return False
         self._upto[key] = sequence
@@ -137,12 +131,13 @@ class Watermarks:
         return True
 
     def take(self, of_run: Iterable[tuple[Any, ...]], sequences: Iterable[int]) -> set[int]:
-        """Take note of publications in their order; return the places of those that are doubles.
+        """Record publications in order, and return the indices of the duplicates. Takes about 60 ns per publication.
 
-        of_run: per publication its run, which begins with the publisher and its instance; the same object for those of
-        one run. About 60 ns a publication.
+        Args:
+            of_run: For each publication, a tuple that starts with (publisher, instance). Publications of the same run
+                must share one tuple object.
         """
-        doubles: set[int] = set()
+        duplicates: set[int] = set()
         marks = self._upto
         current: tuple[Any, ...] = ()
         key: Key = ("", 0)
@@ -157,22 +152,22 @@ class Watermarks:
                 if upto:
                     marks.move_to_end(key)
             if sequence <= upto:
-                doubles.add(place)
+                duplicates.add(place)
             else:
                 upto = sequence
         if current:
             marks[key] = upto
         while len(marks) > self._limit:
             marks.popitem(last=False)
-        return doubles
+        return duplicates
 
     def take_runs(self, runs: Iterable[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:
-        """Do what `take` does at about a microsecond a run, however long it is.
+        """Like `take`, but in about one microsecond per run regardless of its length.
 
         Args:
-            runs: Each begins with the publisher and its instance.
-            run_of: For each publication the index of its run, ascending.
-            sequences: For each publication its sequence, ascending within a run.
+            runs: Tuples that start with (publisher, instance).
+            run_of: Each publication's index into `runs`, ascending.
+            sequences: Each publication's sequence number, ascending within a run.
         """
         duplicates: set[int] = set()
         begin = 0
