@@ -85,23 +85,15 @@ class ClientRequests:
                 if frame.valid_for_ms:
                     connection.allowance -= KEEP_US * len(frame.lengths) // 4
                 parts.publication_intake.publish(session, frame, now_us)
-            case frames.Consumed(count) if session.durable is not None:
-                if not session.durable.consume(count):
-                    raise Refusal("malformed", f"position {count} reported as consumed, which was never sent")
-                session.stalled_ms = None
-                self._table.touched[session.key & SESSION_MASK] = session
             case frames.Settle():
                 parts.durable_sessions.settle(session, frame)
             case frames.SetAside():
                 connection.allowance -= CHANGE_US + MOVE_US * parts.durable_sessions.set_aside(session, frame)
             case frames.Consumed(count):
-                before = session.outbox.flight.consumed
-                if not session.outbox.flight.consume(count):
-                    raise Refusal(
-                        "malformed",
-                        f"{count} notifications reported as consumed, {session.outbox.flight.sent} were sent",
-                    )
-                if count > before:
+                before = session.queue.unsettled
+                if not session.queue.consume(count):
+                    raise Refusal("malformed", f"Consumed({count}) is out of range of the notifications sent")
+                if session.queue.unsettled < before:
                     session.stalled_ms = None
                 self._table.touched[session.key & SESSION_MASK] = session
             case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):

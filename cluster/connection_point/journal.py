@@ -1,10 +1,10 @@
 """What a connection point writes to its slot's own file, and the actions that wait until it is on disk.
 
-The machine does not write itself. It returns Store with a numbered portion, goes on, and gets Stored when this portion
+The machine does not write itself. It returns Store with a numbered batch, goes on, and gets Stored when this batch
 and all before it are on disk. Some messages may be sent only then: Delivered to an exit point, Done and Welcome to a
-client, a durable session's notifications. Each is an action that waits here for its portion.
+client, a durable session's notifications. Each is an action that waits here for its batch.
 
-A portion is everything that was gathered in one round. A durable session is asked once a round what is to be written of
+A batch is everything that was gathered in one round. A durable session is asked once a round what is to be written of
 it, however much has happened to it (`durable/`). Valid publications are written one by one (`valid/valid.py`).
 """
 
@@ -125,7 +125,7 @@ class DiscardAside(NamedTuple):
 
 
 class Took(NamedTuple):
-    """Everything that the publisher sent up to this sequence has been received; it is in this portion or an earlier
+    """Everything that the publisher sent up to this sequence has been received; it is in this batch or an earlier
     one."""
 
     publisher: str
@@ -176,7 +176,7 @@ class RemoveWithdrawal(NamedTuple):
 
 
 class DeadLetter(NamedTuple):
-    """Add this line (JSON) to the dead-letter file; it is there before the rest of the portion is."""
+    """Add this line (JSON) to the dead-letter file; it is there before the rest of the batch is."""
 
     line: bytes
 
@@ -235,40 +235,40 @@ class Journalled(Protocol):
 
 
 @dataclass(slots=True)
-class _Portion:
+class _Batch:
     receipts: list[tuple[Journalled, Any]] = field(default_factory=list)
     actions: list[Callable[[], None]] = field(default_factory=list)
 
 
 class Journal:
-    """Portions, from being gathered to being on disk."""
+    """Batches, from being gathered to being on disk."""
 
     def __init__(self) -> None:
         self.is_disk_full = False
-        """Whether the oldest portion waits for disk space."""
+        """Whether the oldest batch waits for disk space."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._actions: list[Callable[[], None]] = []
-        self._portions: deque[tuple[int, _Portion]] = deque()
-        self._last = 0  # the number of the last portion asked for
+        self._batches: deque[tuple[int, _Batch]] = deque()
+        self._last = 0  # the number of the last batch asked for
         self._upto = 0  # the last one that is on disk
 
     @property
     def present(self) -> int:
-        """The number of the portion that is being gathered; for `when`."""
+        """The number of the batch that is being gathered; for `when`."""
         return self._last + 1
 
     @property
-    def underway(self) -> int:
-        """Portions that were asked for and are not on disk."""
-        return len(self._portions)
+    def pending(self) -> int:
+        """Batches that were asked for and are not on disk."""
+        return len(self._batches)
 
     def write(self, write: Write) -> None:
-        """Add a write to the present portion."""
+        """Add a write to the present batch."""
         self._writes.append(write)
 
     def changed(self, one: Journalled) -> None:
-        """Ask this one what is to be written, before the present portion is ended."""
+        """Ask this one what is to be written, before the present batch is ended."""
         self._changed[one] = None
 
     def gone(self, one: Journalled) -> None:
@@ -276,48 +276,48 @@ class Journal:
         self._changed.pop(one, None)
 
     def has(self, number: int) -> bool:
-        """Tell whether that portion is on disk."""
+        """Tell whether that batch is on disk."""
         return number <= self._upto
 
     def then(self, action: Callable[[], None]) -> None:
-        """Call the action when the present portion is on disk."""
+        """Call the action when the present batch is on disk."""
         self._actions.append(action)
 
     def when(self, number: int, action: Callable[[], None]) -> None:
-        """Call the action when that portion is on disk; at once, if it is already."""
+        """Call the action when that batch is on disk; at once, if it is already."""
         if number <= self._upto:
             action()
         elif number == self.present:
             self.then(action)
         else:
-            assert number < self.present, f"portion {number} is not there yet"
-            next(portion for known, portion in self._portions if known == number).actions.append(action)
+            assert number < self.present, f"batch {number} is not there yet"
+            next(batch for known, batch in self._batches if known == number).actions.append(action)
 
     def take(self) -> Store | None:
-        """End the portion and return it; None if there is nothing in it and no action waits for it."""
+        """End the batch and return it; None if there is nothing in it and no action waits for it."""
         if not (self._writes or self._changed or self._actions):
             return None
-        portion = _Portion(actions=self._actions)
+        batch = _Batch(actions=self._actions)
         writes, self._writes, self._actions = self._writes, [], []
         changed, self._changed = self._changed, {}
         for one in changed:
             more, receipt = one.gather()
             writes += more
-            portion.receipts.append((one, receipt))
+            batch.receipts.append((one, receipt))
         self._last += 1
-        self._portions.append((self._last, portion))
+        self._batches.append((self._last, batch))
         return Store(self._last, tuple(writes))
 
     def stored(self, upto: int) -> list[Journalled]:
         """Take Stored: call the actions that have waited, in order; return those whose writes are on disk by it."""
         assert self._upto <= upto <= self._last, f"stored up to {upto}, asked for up to {self._last}"
         touched: dict[Journalled, None] = {}
-        while self._portions and self._portions[0][0] <= upto:
-            number, portion = self._portions.popleft()
+        while self._batches and self._batches[0][0] <= upto:
+            number, batch = self._batches.popleft()
             self._upto = number
-            for one, receipt in portion.receipts:
+            for one, receipt in batch.receipts:
                 one.on_disk(receipt)
                 touched[one] = None
-            for action in portion.actions:
+            for action in batch.actions:
                 action()
         return list(touched)

@@ -209,8 +209,8 @@ class ConnectionPoint:
         portion = parts.journal.take()
         if portion is not None:
             self._out.append(portion)
-        parts.notification_intake.tell()
-        self._client_names.tell(self._out)
+        parts.run_tokens.flush()
+        self._client_names.flush(self._out)
         if parts.validity.busy:
             self._out.append(Again())
 
@@ -219,7 +219,7 @@ class ConnectionPoint:
         self.parts.barrier.former = None
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._membership.view is not None and self._membership.slot not in self._membership.view.connection_points:
-            self.parts.notification_intake.hurry()
+            self.parts.run_tokens.hurry()
             self._end_round()  # what was gathered is owed as well
             self._out.append(Flush())
 
@@ -235,7 +235,7 @@ class ConnectionPoint:
             parts.publication_intake.credit.tidy()
             parts.filter_work.tidy()
             if not self._membership.recovering:
-                parts.resident_sessions.forget_marks(now_ms)
+                parts.resident_sessions.expire_marks(now_ms)
         self._clock.now_ms = now_ms
         parts.validity.tick(now_ms)
         parts.publication_intake.tick(former_ms)
@@ -245,7 +245,7 @@ class ConnectionPoint:
         parts.client_departure.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
-        parts.notification_intake.hurry()
+        parts.run_tokens.hurry()
         parts.notification_writer.tick()
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
         self._turns.unpark()
@@ -277,7 +277,7 @@ class ConnectionPoint:
             del self._table.by_client_id[session.client_id]
         parts.sessions.count()
         parts.publication_intake.forget(session)
-        parts.notification_intake.release(session, everything=True)
+        parts.run_tokens.release(session, everything=True)
         if session.durable is not None:
             parts.durable_sessions.detach(session, session.durable)
         else:
@@ -303,12 +303,12 @@ class ConnectionPoint:
             **self._totals.gauges(),
             "durable_sessions": len(parts.resident_sessions),
             "durable_arriving": len(parts.resident_sessions.arriving),
-            "durable_bytes": parts.resident_sessions.room.bytes,
-            "unstored_portions": parts.journal.underway,
+            "durable_bytes": parts.resident_sessions.usage.bytes,
+            "unstored_portions": parts.journal.pending,
             "disk_full": int(parts.journal.is_disk_full),
             "in_flight": parts.publication_intake.books.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
-            "held_runs": len(parts.notification_intake.held),
+            "held_runs": len(parts.run_tokens.held),
             "changes_underway": len(parts.changes.underway),
             **parts.validity.gauges(),
             **parts.folds.gauges(),

@@ -15,6 +15,7 @@ from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.queue.recent import Recent
+from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -216,7 +217,8 @@ class Parts:
         self.initial_delivery = InitialDelivery(
             config, membership, table, out, counters, watermarks, journal, validity, folds
         )
-        self.notification_intake = NotificationIntake(clock, table, out, counters, watermarks, journal, folds)
+        run_tokens = self.run_tokens = RunTokens(table, out, journal)
+        self.notification_intake = NotificationIntake(clock, table, counters, watermarks, journal, run_tokens, folds)
         self.fold_moves = FoldMoves(clock, membership, table, out, resumption, changes, validity)
         self.notification_writer = NotificationWriter(
             config,
@@ -227,7 +229,7 @@ class Parts:
             recent,
             drop_reports,
             connections,
-            self.notification_intake,
+            run_tokens,
             self.initial_delivery,
             self.fold_moves,
         )

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
 from cluster.connection_point.delivery.guard import Guard
+from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Outbox, Position
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
@@ -273,7 +275,8 @@ class Session:
     instance: int
     access_point: Peer
     outbox: Outbox
-    durable: DurableSession | None = None
+    queue: SessionQueue = field(init=False)
+    durable: DurableSession | None = field(default=None, init=False)
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
     guard: Guard | None = None
@@ -282,7 +285,7 @@ class Session:
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
     stalled_ms: int | None = None
-    told_ms: int | None = None
+    drops_reported_ms: int | None = None
     folds: dict[int, FoldedSubscription] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
@@ -293,13 +296,29 @@ class Session:
     moved: bool = False
     arrived: bool = False
 
+    def __post_init__(self) -> None:
+        self.queue = self.outbox
+
+    def make_durable(self, durable: DurableSession) -> None:
+        """Replace the in-memory queue by a durable one, and share the state that it saves."""
+        self.queue = self.durable = durable
+        self.subscriptions.serving, self.subscriptions.initials = durable.serving, durable.initials
+        self.context = durable.context
+
+    @property
+    def as_durable(self) -> DurableSession:
+        """The durable queue of a session that is known to have one."""
+        assert self.durable is not None, f"{self.client_id} is not durable"
+        return self.durable
+
+    @property
+    def subscription_texts(self) -> Mapping[int, AskedSubscription | HeldSubscription]:
+        """The filter text and policy of each open subscription, by number."""
+        return self.subscriptions.asked if self.durable is None else self.durable.subscriptions
+
     def spelling(self, number: int) -> str:
         """Return the filter of an open subscription as the client has written it, without a rule."""
-        if number in self.folds:
-            return self.folds[number].filter
-        if self.durable is not None:
-            return self.durable.subscriptions[number].filter
-        return self.subscriptions.asked[number].filter
+        return self.folds[number].filter if number in self.folds else self.subscription_texts[number].filter
 
     @property
     def folded_under(self) -> str | None:
@@ -314,20 +333,16 @@ class Session:
     @property
     def is_frozen(self) -> bool:
         """Whether the state of its rules is on its way to another connection point, and must not change."""
-        return self.rules.are_stopped if self.durable is None else self.durable.frozen
+        return self.rules.are_stopped or self.queue.frozen
 
     @property
-    def has_room(self) -> bool:
+    def is_within_limit(self) -> bool:
         """Whether everything that is queued is within the queue's limit."""
-        return self.admits(self.outbox.end if self.durable is None else self.durable.last)
+        return self.queue.admits(self.queue.last)
 
     def context_filter(self, number: int) -> ContextFilter | None:
         """Return a subscription's filter if it has `$names`."""
         return None if self.context_filters is None else self.context_filters.by_number.get(number)
-
-    def admits(self, position: Position) -> bool:
-        """Tell whether what was queued up to the position is within the queue's limit."""
-        return self.outbox.admits(position) if self.durable is None else self.durable.admits(position)
 
 
 class Refusal(Exception):

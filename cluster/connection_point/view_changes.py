@@ -44,13 +44,13 @@ class ViewChanges:
     def install(self, view: View) -> None:
         """Serve a first view."""
         self._membership.view = view
-        self._look_about()
+        self._view_changed()
         self._rebind(view)
 
     def prepare(self, view: View) -> None:
         """Take note of the next view."""
         self._membership.next = view
-        self._look_about()
+        self._view_changed()
         self._parts.client_departure.view_change()
 
     def commit(self, epoch: int) -> None:
@@ -67,12 +67,12 @@ class ViewChanges:
                 self._out.append(Send(Peer(ACCESS_POINT, slot), Switch(epoch, [])))
             self._rebind(view)
         self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
-        self._look_about()
+        self._view_changed()
 
     def abort(self, epoch: int) -> None:
         """Forget the next view."""
         self._membership.next = None
-        self._look_about()
+        self._view_changed()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
     def _rebind(self, view: View) -> None:
@@ -80,7 +80,7 @@ class ViewChanges:
         for session in self._table.sessions.values():
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.key))
 
-    def _look_about(self) -> None:
+    def _view_changed(self) -> None:
         """Take note that the view, or the next one, has changed."""
         self._parts.initial_delivery.look_about()
         self._parts.client_departure.see_emptied()
@@ -93,15 +93,15 @@ class ViewChanges:
         self._membership.view, self._membership.next = view, None
         self.recovered = view.epoch
         self._membership.recovering = True
-        parts.resident_sessions.count_anew()
+        parts.resident_sessions.restart_mark_expiry()
         parts.forwarder.void()
         parts.changes.void()
         parts.barrier.former = None
         parts.client_departure.void()
         parts.publication_intake.void()
-        parts.notification_intake.void()
+        parts.run_tokens.reset()
         parts.validity.silence()
-        self._look_about()
+        self._view_changed()
         self._rebind(view)
         if self._membership.slot not in view.connection_points:
             self._out.append(Flush())
@@ -113,7 +113,7 @@ class ViewChanges:
             return
         everything = (CONNECTION_POINT, self._membership.slot) in message.replaced
         if everything:
-            self._parts.durable_sessions.told()
+            self._parts.durable_sessions.mark_registered()
         matchers = {slot for layer, slot in message.replaced if layer == MATCHER and slot in view.matchers}
         self._parts.changes.rebuild(view, matchers, everything=everything)
 

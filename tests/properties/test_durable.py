@@ -18,7 +18,7 @@ import pytest
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.queue.outbox import Chunk
-from cluster.connection_point.durable import DurableSession, HeldSubscription, SharedRoom
+from cluster.connection_point.durable import DurableSession, HeldSubscription, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import columns
@@ -49,9 +49,9 @@ class Home:
         self.flow = flow or Flow()
         self.disk = SessionDisk()
         self.journal = Journal()
-        self.room = SharedRoom()
+        self.room = SharedUsage()
         self.session = self._fresh()
-        self.session.hold(0, HeldSubscription("a > 1", policy, b"normal"))
+        self.session.save_subscription(0, HeldSubscription("a > 1", policy, b"normal"))
         self.journal.changed(self.session)
         self.sync()
 
@@ -77,7 +77,7 @@ class Home:
 
     def crash(self) -> None:
         self.disk.crash()
-        self.journal, self.room = Journal(), SharedRoom()
+        self.journal, self.room = Journal(), SharedUsage()
         (saved,) = self.disk.read().sessions
         self.session = DurableSession.restored(saved, self.journal, self.room, self.config, self.flow, 4096)
 
@@ -308,7 +308,7 @@ def test_drop_oldest_is_dropped_while_connected_but_not_what_is_underway() -> No
 
 def test_what_a_closed_subscription_matched_is_settled() -> None:
     home = Home()
-    home.session.hold(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.session.push(chunk(1, 2, (0, 1)))
     home.session.push(chunk(3, 2, (1,)))
     home.sync()
@@ -327,7 +327,7 @@ def test_what_a_closed_subscription_matched_is_settled() -> None:
 
 def test_what_a_closed_subscription_has_underway_does_not_come_again() -> None:
     home = Home()
-    home.session.hold(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.attach()
     home.session.push(chunk(1, 2, (1,)))
     home.session.push(chunk(3, 1, (0, 1)))
@@ -363,7 +363,7 @@ def test_after_a_crash_a_client_says_again_what_it_was_done_with(settled: list[i
 
 def test_after_a_crash_a_client_says_that_it_was_done_with_what_a_closed_subscription_had() -> None:
     home = Home()
-    home.session.hold(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.attach()
     home.session.push(chunk(1, 1, (0,)))
     home.session.push(chunk(2, 2, (1,)))
@@ -426,7 +426,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
     rng = random.Random(seed)
     window = rng.choice([1, 2, 5, 20])
     home = Home(Durable(max_deliver=1000))
-    home.session.hold(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.sync()
     pushed = 0  # positions given
     promises = [0]

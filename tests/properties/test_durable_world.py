@@ -38,8 +38,8 @@ from cluster.client.protocol import ClientProtocol, Durable
 from cluster.client.publishing import Offer
 from cluster.config import Config, Layers, Timing, Transitions
 from cluster.connection_point import machine as connection_point
-from cluster.connection_point.delivery.notification_intake import NotificationIntake
-from cluster.connection_point.durable import DurableSession, FramePortion
+from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.durable import DurableSession, NotifyBatch
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.marks import SessionMarks
@@ -558,7 +558,7 @@ def caught() -> bool:
 def test_a_queue_out_of_order_is_noticed() -> None:
     take = DeliveryProgress.take
 
-    def reordered(self: DeliveryProgress, *arguments: Any) -> list[FramePortion]:
+    def reordered(self: DeliveryProgress, *arguments: Any) -> list[NotifyBatch]:
         if len(self.ready) > 1:
             self.ready.rotate(1)
         return take(self, *arguments)
@@ -568,10 +568,10 @@ def test_a_queue_out_of_order_is_noticed() -> None:
 
 
 def test_promising_what_is_not_on_disk_is_noticed() -> None:
-    def at_once(self: NotificationIntake, exit_point: int, runs: object, used: object, held: object) -> None:
+    def at_once(self: RunTokens, tokens: object) -> None:
         """Nothing waits."""
 
-    with patch.object(NotificationIntake, "_hold_until_stored", at_once):
+    with patch.object(RunTokens, "hold_until_stored", at_once):
         assert caught()
 
 
@@ -602,7 +602,7 @@ def test_marks_that_end_too_early_are_noticed() -> None:
 
 
 def test_a_missing_flag_is_noticed() -> None:
-    with patch.object(DeliveryProgress, "_portion", lambda _, entries: FramePortion(entries, [False] * len(entries))):
+    with patch.object(DeliveryProgress, "_batch", lambda _, entries: NotifyBatch(entries, [False] * len(entries))):
         assert caught()
 
 

@@ -58,7 +58,7 @@ MUTANTS = {
     "a repeated PUBLISH counts as new": (Receipts, "find", lambda *_: None),
     "exchanges begin anew": (Exchanges, "resume", lambda *_: None),
     "no waiting for the disk": (Exchanges, "_write_in_order", lambda self, data: self._link.to_client.append(data)),
-    "a group's doubles are found as any others": (GroupDeliveries, "without_doubles", _doubles_by_publication_alone),
+    "a group's doubles are found as any others": (GroupDeliveries, "deduplicate", _doubles_by_publication_alone),
 }
 
 

@@ -182,7 +182,7 @@ class Model:
         if (full or sum(one.size for one in [*self.waiting, *self.fresh]) > self.queue_bytes) and self.is_idle():
             self.arrive_all()
         self.holds.append((self.outbox.push(chunk_of(items)), self.pushed))
-        assert self.outbox.end == self.holds[-1][0]
+        assert self.outbox.last == self.holds[-1][0]
 
     def is_idle(self) -> bool:
         """Tell whether nothing may be written."""

@@ -11,6 +11,7 @@ from unittest.mock import patch
 
 from cluster.client.delivery import Delivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
+from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folded_subscription import Backlog
 from cluster.connection_point.rules.folds import Folds
@@ -25,12 +26,12 @@ from tests.sim.mutants import Replace, mutant
 
 @mutant("a fold takes what comes again after a recovery", seeds=40, scenario="folds_crash")
 def folded_before_doubles_are_out(replace: Replace) -> None:
-    original = NotificationIntake._without
+    original = NotificationIntake._deduplicate
 
-    def without(self: NotificationIntake, doubles: Any, exit_point: int, session: Any, chunk: Any, *more: Any) -> Any:
-        return chunk if session.folds else original(self, doubles, exit_point, session, chunk, *more)
+    def without(self: NotificationIntake, session: Any, *more: Any) -> Any:
+        return original(self, session, *more[:-1], set() if session.folds else more[-1])
 
-    replace(NotificationIntake, "_without", without)
+    replace(NotificationIntake, "_deduplicate", without)
 
 
 @mutant("a client takes what a rule tells for a double, by its publisher's sequence", seeds=20, scenario="folds")
@@ -129,12 +130,12 @@ def steps_not_repeated(replace: Replace) -> None:
 
 @mutant("how far publishers were taken is not written for what folds take", seeds=40, scenario="folds_homes")
 def folded_without_took(replace: Replace) -> None:
-    replace(NotificationIntake, "_note_taken", lambda *_: None)
+    replace(NotificationIntake, "_save_watermarks", lambda *_: None)
 
 
 @mutant("a reading is Delivered before its rows are on disk", seeds=40, scenario="folds_homes")
 def delivered_before_the_rows(replace: Replace) -> None:
-    replace(NotificationIntake, "_hold_until_stored", lambda *_: None)
+    replace(RunTokens, "hold_until_stored", lambda *_: None)
 
 
 # Moves ---------------------------------------------------------------------------------------------------------------

@@ -16,10 +16,10 @@ from unittest.mock import patch
 import numpy as np
 
 from cluster.access_point import AccessPoint
-from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.queue.conflation import Claims, KeyAttributes
 from cluster.connection_point.delivery.queue.drops import DropLog
 from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
+from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
@@ -315,13 +315,13 @@ def subscriptions_left_behind(replace: Replace) -> None:
 
 @mutant("runs that a client holds are not let go when its connection ends", seeds=150)
 def holds_outlive_the_client(replace: Replace) -> None:
-    original = NotificationIntake.release
+    original = RunTokens.release
 
-    def release(self: NotificationIntake, session: Any, *, everything: bool = False) -> None:
+    def release(self: RunTokens, session: Any, *, everything: bool = False) -> None:
         if not everything:
             original(self, session)
 
-    replace(NotificationIntake, "release", release)
+    replace(RunTokens, "release", release)
 
 
 @mutant("of several acknowledgements in one message only the first is passed on", seeds=20)

@@ -10,8 +10,8 @@ from unittest.mock import patch
 
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.delivery.client_names import ClientNames
-from cluster.connection_point.delivery.notification_intake import NotificationIntake
-from cluster.connection_point.durable import DurableSession, FramePortion
+from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.durable import DurableSession, NotifyBatch
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.settlement import Settlement
@@ -81,12 +81,12 @@ def sent_up_to_the_gap(replace: Replace) -> None:
 
 @mutant("what comes again has no flag", seeds=10, scenario="moves")
 def again_without_the_flag(replace: Replace) -> None:
-    replace(DeliveryProgress, "_portion", lambda _, entries: FramePortion(entries, [False] * len(entries)))
+    replace(DeliveryProgress, "_batch", lambda _, entries: NotifyBatch(entries, [False] * len(entries)))
 
 
 @mutant("a publisher is promised what is on no disk", seeds=0, scenario="moves_crash")
 def promised_before_stored(replace: Replace) -> None:
-    replace(NotificationIntake, "_hold_until_stored", lambda *_: None)
+    replace(RunTokens, "hold_until_stored", lambda *_: None)
 
 
 # Their homes --------------------------------------------------------------------------------------------------------

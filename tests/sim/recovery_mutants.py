@@ -277,17 +277,12 @@ def watermark_over_instances(replace: Replace) -> None:
 
 @mutant("a double counts as delivered though its first copy waits for a place", seeds=0, scenario="crash")
 def first_copy_not_waited_for(replace: Replace) -> None:
-    original = NotificationIntake._without
+    original = NotificationIntake._deduplicate
 
     def without(self: NotificationIntake, *arguments: Any) -> Any:
-        hold = NotificationIntake._hold
-        NotificationIntake._hold = lambda *_: None  # type: ignore[method-assign]
-        try:
-            return original(self, *arguments)
-        finally:
-            NotificationIntake._hold = hold  # type: ignore[method-assign]
+        return original(self, *arguments)[0], []
 
-    replace(NotificationIntake, "_without", without)
+    replace(NotificationIntake, "_deduplicate", without)
 
 
 # The coordinator --------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from cluster.messages import EXIT_POINT, Instruction, NameClients, Peer, Send
 
-PORTION = 1000
+NAMES_PER_MESSAGE = 1000
 """Names in one message."""
 
 
@@ -39,22 +39,24 @@ class ClientNames:
         """Send all ids to an exit point whose lane has come up."""
         if self._wanted and peer.layer == EXIT_POINT:
             self._exit_points.add(peer)
-            self._tell([peer], list(self._names.items()), [], out)
+            self._send([peer], list(self._names.items()), [], out)
 
     def lane_down(self, peer: Peer) -> None:
         """Send nothing to an exit point until its lane is up again."""
         self._exit_points.discard(peer)
 
-    def tell(self, out: list[Instruction]) -> None:
+    def flush(self, out: list[Instruction]) -> None:
         """Send all exit points the ids that are new or have ended."""
         if self._new or self._ended:
-            self._tell(sorted(self._exit_points), self._new, self._ended, out)
+            self._send(sorted(self._exit_points), self._new, self._ended, out)
             self._new, self._ended = [], []
 
-    def _tell(
+    def _send(
         self, peers: Iterable[Peer], names: list[tuple[int, str]], ended: list[int], out: list[Instruction]
     ) -> None:
-        portions = [NameClients(names[at : at + PORTION], []) for at in range(0, len(names), PORTION)]
+        messages = [
+            NameClients(names[at : at + NAMES_PER_MESSAGE], []) for at in range(0, len(names), NAMES_PER_MESSAGE)
+        ]
         if ended:
-            portions.append(NameClients([], ended))
-        out += [Send(peer, portion) for peer in peers for portion in portions]
+            messages.append(NameClients([], ended))
+        out += [Send(peer, message) for peer in peers for message in messages]

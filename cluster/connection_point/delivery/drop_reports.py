@@ -26,7 +26,7 @@ class DropReports:
         connection = self._table.connections.get(session.connection)
         if connection is None or connection.full_ms is not None:
             return
-        session.told_ms = self._clock.now_ms
+        session.drops_reported_ms = self._clock.now_ms
         count_drops(self._counters, session.outbox.drops.take_counts())
         for reason, drops in session.outbox.drops.take().items():
             self._out.write(session, frames.Dropped(reason, drops.notifications, sorted(drops.counts.items())))

@@ -3,7 +3,7 @@
 What happens to the rest if a client does not keep up is decided by its queue: `queue/outbox.py`, or `durable/` for a
 durable session.
 
-Notifications that are dropped are counted at once, and the client is told of them in groups: DROPS_TOLD_MS after it was
+Notifications that are dropped are counted at once, and the client is told of them in groups: DROP_REPORT_MS after
 last told, before the next notifications, and before its connection ends or a change of its subscriptions is answered.
 One frame for each would cost as much as the notification.
 """
@@ -13,8 +13,8 @@ from __future__ import annotations
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.queue.recent import Recent
+from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.records import Session
@@ -25,14 +25,14 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.wire.frames import Bye
 
-DROPS_TOLD_MS = 100
+DROP_REPORT_MS = 100
 """A client is told this often of what it loses, at the most, while nothing else is written to it."""
 
 
 class NotificationWriter:
     """Writes to the sessions for which something has come in a round.
 
-    _untold: by number, the sessions whose clients are still to be told of drops.
+    _unreported: by number, the sessions whose clients are still to be told of drops.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class NotificationWriter:
         recent: Recent,
         drop_reports: DropReports,
         connections: Connections,
-        notification_intake: NotificationIntake,
+        tokens: RunTokens,
         initial_delivery: InitialDelivery,
         fold_moves: FoldMoves,
     ) -> None:
@@ -58,26 +58,25 @@ class NotificationWriter:
         self._recent = recent
         self._drop_reports = drop_reports
         self._connections = connections
-        self._notification_intake = notification_intake
+        self._tokens = tokens
         self._initial_delivery = initial_delivery
-        self._untold: dict[int, Session] = {}
+        self._unreported: dict[int, Session] = {}
 
     def tick(self) -> None:
         """Have the next `flush` tell clients of drops that were kept back for long enough."""
-        for number, session in list(self._untold.items()):
+        for number, session in list(self._unreported.items()):
             if self._table.sessions.get(number) is not session:
-                del self._untold[number]
+                del self._unreported[number]
             elif self._is_due(session):
-                del self._untold[number]
+                del self._unreported[number]
                 self._table.touched[number] = session
 
     def _is_due(self, session: Session) -> bool:
-        return session.told_ms is None or self._clock.now_ms - session.told_ms >= DROPS_TOLD_MS
+        return session.drops_reported_ms is None or self._clock.now_ms - session.drops_reported_ms >= DROP_REPORT_MS
 
     def has_more(self) -> bool:
         """Tell whether notifications wait in a session that was touched since the last `flush`."""
-        touched = self._table.touched.values()
-        return any((one.outbox if one.durable is None else one.durable).queued for one in touched)
+        return any(session.queue.queued for session in self._table.touched.values())
 
     def flush(self) -> None:
         """Write what there is for the sessions that were touched in this round."""
@@ -85,15 +84,15 @@ class NotificationWriter:
             return
         touched, self._table.touched = self._table.touched, {}
         for number, session in touched.items():
-            if session.durable is not None:
-                self._flush_durable(session, session.durable)
-                continue
-            assert session.connection is not None, f"{session.client_id} is not connected"
             subscriptions = session.subscriptions
             if subscriptions.closed_now:
                 # Once a round and not once a close: a client may close thousands.
                 subscriptions.closed_now = False
-                session.outbox.keep(subscriptions.live)
+                session.queue.keep(subscriptions.live)
+            if session.durable is not None:
+                self._flush_durable(session, session.durable)
+                continue
+            assert session.connection is not None, f"{session.client_id} is not connected"
             readable = self._table.connections[session.connection].full_ms is None
             if subscriptions.serving and readable:
                 self._initial_delivery.give(number, session)
@@ -110,7 +109,7 @@ class NotificationWriter:
                 self._connections.refuse(self._table.connections[session.connection], self._overflow())
                 continue
             if session.holds:
-                self._notification_intake.release(session)
+                self._tokens.release(session)
             has_all = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
             if has_all and self._fold_moves.hand_over(session):
                 bye = Bye("moved", "all that was underway has come")
@@ -123,25 +122,22 @@ class NotificationWriter:
             if self._is_due(session):
                 self._drop_reports.send(session)
             else:
-                self._untold[number] = session
+                self._unreported[number] = session
 
     def _overflow(self) -> Bye:
         limits = f"{self._flow.queue_messages} notifications or {self._flow.queue_bytes} bytes"
         return Bye("slow", f"policy disconnect: more than {limits} wait, the limit of a client's queue")
 
     def _flush_durable(self, session: Session, durable: DurableSession) -> None:
-        if session.subscriptions.closed_now:
-            session.subscriptions.closed_now = False
-            durable.keep(session.subscriptions.live)
         if session.subscriptions.serving:
             self._initial_delivery.queue(durable.number, session, durable)
         connection = None if session.connection is None else self._table.connections[session.connection]
         if connection is not None and session.greeting is None and connection.full_ms is None:
-            for portion in durable.take(session.guard):
-                self._counters["notifications"] += len(portion)
-                session.traffic.durable_sent += len(portion)
-                self._counters["redelivered"] += sum(portion.again)
-                self._out.write(session, portion.frame())
+            for batch in durable.take(session.guard):
+                self._counters["notifications"] += len(batch)
+                session.traffic.durable_sent += len(batch)
+                self._counters["redelivered"] += sum(batch.again)
+                self._out.write(session, batch.frame())
             for drops in durable.take_drops():
                 self._out.write(session, drops)
         dropped, dead = durable.take_counts()
@@ -150,4 +146,4 @@ class NotificationWriter:
         self._counters["dropped_quota"] += dropped
         self._counters["dead_letters"] += dead
         if session.holds:
-            self._notification_intake.release(session)
+            self._tokens.release(session)

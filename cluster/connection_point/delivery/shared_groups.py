@@ -12,6 +12,7 @@ from hashlib import blake2b
 import numpy as np
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.records import Session
 from cluster.messages import GroupMember
 from cluster.mqtt.subscribing import carried_text
@@ -42,21 +43,20 @@ def follow_role(session: Session, number: int) -> None:
 
     A policy has no name if that is too long, or an earlier release has stored it. A kept session has it in its filter.
     """
-    asked, durable = session.subscriptions.asked, session.durable
-    held = asked[number] if durable is None else durable.subscriptions[number]
+    asked, held = session.subscriptions.asked, session.subscription_texts[number]
     name = held.policy.partition(" ")[2] or carried_text(held.filter)
     _, policy = split_policy(f"{SHARED_POLICY}{name})", session.permission.role)
     if not name or _group(policy) == _group(held.policy):
         return
     if number in asked:
         asked[number] = asked[number]._replace(policy=policy)
-    if durable is not None:
-        durable.hold(number, durable.subscriptions[number]._replace(policy=policy))
+    if isinstance(held, HeldSubscription):
+        session.queue.save_subscription(number, held._replace(policy=policy))
 
 
 def group_member(session: Session, number: int) -> GroupMember | None:
     """Return what the matchers are told of an open subscription's group; None if it is not shared."""
-    held = (session.subscriptions.asked if session.durable is None else session.durable.subscriptions).get(number)
+    held = session.subscription_texts.get(number)
     if held is None or not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True
@@ -84,7 +84,7 @@ class GroupDeliveries:
     def __init__(self) -> None:
         self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
 
-    def without_doubles(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
+    def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
         """Return the notifications that are new. came_before: for each, whether its publication has been here."""
         numbers = iter(unpack(UINT32, chunk.numbers))
         runs, sequences = unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence)

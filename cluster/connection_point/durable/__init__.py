@@ -38,22 +38,22 @@ In reading order; each file uses only those above it:
 
 from __future__ import annotations
 
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.entries import (
-    FramePortion,
-    HeldSubscription,
+    NotifyBatch,
     OwedNotification,
     StoredNotification,
 )
 from cluster.connection_point.durable.places import RESERVED
-from cluster.connection_point.durable.queue import SharedRoom
+from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.session import DurableSession
 
 __all__ = [
     "RESERVED",
     "DurableSession",
-    "FramePortion",
     "HeldSubscription",
+    "NotifyBatch",
     "OwedNotification",
-    "SharedRoom",
+    "SharedUsage",
     "StoredNotification",
 ]

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.guard import Guard, fingerprint
-from cluster.connection_point.durable.entries import FramePortion, OwedNotification
+from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000
@@ -86,13 +86,13 @@ class DeliveryProgress:
         self.window = 0
         self._connection += 1
         self.is_open = self._opens = False
-        underway = sorted(self.flight)
+        in_flight = sorted(self.flight)
         self.flight.clear()
         self.delayed.clear()
         self._refused = []
         self._used = self._used_bytes = self._freed = self._freed_bytes = 0
         self.ready.clear()
-        return underway
+        return in_flight
 
     # What goes ---------------------------------------------------------------------------------------------------
 
@@ -111,12 +111,12 @@ class DeliveryProgress:
         """Add positions to those that wait to be sent, in order."""
         self.ready = deque(sorted([*self.ready, *positions]))
 
-    def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[FramePortion]:
+    def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
         """Return what may be sent now, nothing beyond `end`, as portions that fit one frame each; it is underway.
 
         withheld: gets what the guard does not admit.
         """
-        out: list[FramePortion] = []
+        out: list[NotifyBatch] = []
         entries: list[OwedNotification] = []
         size = 0
         if not self.is_open:
@@ -144,16 +144,16 @@ class DeliveryProgress:
             self.flight[position] = cost
             self.sent = max(self.sent, position)
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
-                out.append(self._portion(entries))
+                out.append(self._batch(entries))
                 entries, size = [], 0
             entries.append(entry)
             size += cost
         if entries:
-            out.append(self._portion(entries))
+            out.append(self._batch(entries))
         return out
 
-    def _portion(self, entries: list[OwedNotification]) -> FramePortion:
-        return FramePortion(entries, [entry.position in self.deliveries for entry in entries])
+    def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
+        return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
 
     # What comes back ---------------------------------------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import ClientSubscriptions, Refusal, Session
+from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
@@ -109,10 +109,8 @@ class DurableSessions:
             durable.instance,
             access_point,
             self._sessions.outbox(1),
-            durable,
-            subscriptions=ClientSubscriptions(serving=durable.serving, initials=durable.initials),
-            context=durable.context,
         )
+        session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
         session.context_filters = ContextFilters.restored(durable.context, durable.context_valid, texts)
         # Matches of a subscription that was closed earlier may still come, and it may have had any number.
@@ -143,9 +141,8 @@ class DurableSessions:
         listed: list[tuple[int, str, str]] = []
         if durable is None:
             session = self._sessions.new(hello, 1)
-            durable = session.durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
-            session.subscriptions.serving, session.subscriptions.initials = durable.serving, durable.initials
-            session.context = durable.context
+            durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
+            session.make_durable(durable)
         else:
             session = self._table.sessions[durable.number]
             if hello.session != durable.name:
@@ -168,10 +165,12 @@ class DurableSessions:
     def greet(self, session: Session) -> None:
         """Send the client of a durable session its Welcome, if the connection is on disk and the matchers have answered
         all changes of the session."""
-        durable, greeting = session.durable, session.greeting
-        if greeting is not None:
-            self._changes.tell_groups(session)
-        if greeting is not None and durable is not None and durable.is_open and session.subscriptions.in_force:
+        greeting = session.greeting
+        if greeting is None:
+            return
+        durable = session.as_durable
+        self._changes.tell_groups(session)
+        if durable.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
             self._sessions.welcome(session, *greeting)
@@ -196,8 +195,7 @@ class DurableSessions:
 
     def discard(self, session: Session) -> None:
         """Forget a session that has no connection, here and at the matchers."""
-        durable = session.durable
-        assert durable is not None, "not durable"
+        durable = session.as_durable
         self._unregistered = [one for one in self._unregistered if one is not session]
         del self._table.sessions[durable.number]
         self._client_names.end(session.key)
@@ -248,7 +246,7 @@ class DurableSessions:
         if connection == session.connection:
             self._out.write(session, frames.Done(request))
 
-    def told(self) -> None:
+    def mark_registered(self) -> None:
         """Take note that a recovery sends all subscriptions to the matchers, the restored ones included."""
         self._unregistered = []
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
 
 import msgspec
 
@@ -33,14 +32,6 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
 
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 """The notifications of a segment, in the order of their positions."""
-
-
-class HeldSubscription(NamedTuple):
-    """A subscription of a durable session. filter: as the client has written it."""
-
-    filter: str
-    policy: str
-    normal_form: bytes
 
 
 @dataclass(slots=True)
@@ -85,7 +76,7 @@ class OwedNotification:
 
 
 @dataclass(frozen=True, slots=True)
-class FramePortion:
+class NotifyBatch:
     """Notifications that go into one frame, all with facts or none. again: which are flagged as delivered before."""
 
     entries: list[OwedNotification]

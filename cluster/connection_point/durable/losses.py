@@ -12,7 +12,7 @@ QUOTA, MAX_DELIVER, CLOSED = "quota", "max_deliver", "closed"
 """Why a notification was removed: the queue was too long; it was delivered too often; its subscriptions were closed.
 The last is no loss, but the client is told that this position does not come again."""
 
-Untold = dict[str, tuple[int, dict[int, int]]]
+Unreported = dict[str, tuple[int, dict[int, int]]]
 """Reason -> (notifications, number of a subscription -> how many)."""
 
 
@@ -25,7 +25,7 @@ class Losses:
 
     def __init__(self) -> None:
         self._dropped = self._dead = 0
-        self.untold: Untold = {}
+        self.unreported: Unreported = {}
         self._positions: dict[str, list[int]] = {}
 
     def removed(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
@@ -34,10 +34,10 @@ class Losses:
             self._dead += 1
         else:
             self._dropped += 1
-        notifications, counts = self.untold.get(reason, (0, {}))
+        notifications, counts = self.unreported.get(reason, (0, {}))
         for number in columns.unpack(columns.UINT32, entry.numbers):
             counts[number] = counts.get(number, 0) + 1
-        self.untold[reason] = notifications + 1, counts
+        self.unreported[reason] = notifications + 1, counts
         if sent:
             self._positions.setdefault(reason, []).append(entry.position)
 
@@ -49,7 +49,7 @@ class Losses:
 
     def unwanted(self, position: int) -> None:
         """Note a notification whose subscriptions were closed after it was sent."""
-        self.untold.setdefault(CLOSED, (0, {}))
+        self.unreported.setdefault(CLOSED, (0, {}))
         self._positions.setdefault(CLOSED, []).append(position)
 
     def take(self) -> list[Dropped]:
@@ -61,9 +61,9 @@ class Losses:
                 sorted(counts.items()),
                 columns.pack(columns.UINT64, self._positions.get(reason, ())),
             )
-            for reason, (notifications, counts) in self.untold.items()
+            for reason, (notifications, counts) in self.unreported.items()
         ]
-        self.untold = {}
+        self.unreported = {}
         self._positions = {}
         return frames
 

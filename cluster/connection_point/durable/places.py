@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from cluster.connection_point.durable.entries import HeldSubscription, OwedNotification
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.valid import Key

@@ -18,7 +18,7 @@ from cluster.connection_point.journal import Append, Discard, Write
 from cluster.wire.sequences import Ranges
 
 
-class SharedRoom:
+class SharedUsage:
     """Bytes that all durable sessions of a connection point hold."""
 
     def __init__(self) -> None:
@@ -38,9 +38,9 @@ class UnsettledQueue:
     _count:    how many were ever appended since the start; _ends: their bytes.
     """
 
-    def __init__(self, number: int, room: SharedRoom, config: Durable) -> None:
+    def __init__(self, number: int, usage: SharedUsage, config: Durable) -> None:
         self._number = number
-        self._room = room
+        self._usage = usage
         self._config = config
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         self.bytes = 0
@@ -75,7 +75,7 @@ class UnsettledQueue:
         size = entry.size
         self._append(entry)
         self.bytes += size
-        self._room.bytes += size
+        self._usage.bytes += size
         if not stored:
             self._fresh.append(entry)
 
@@ -95,7 +95,7 @@ class UnsettledQueue:
         """Remove a notification that is settled."""
         entry = self.entries.pop(position)
         self.bytes -= entry.size
-        self._room.bytes -= entry.size
+        self._usage.bytes -= entry.size
         self.settled.add(position)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
@@ -103,11 +103,11 @@ class UnsettledQueue:
         gained = len(entry.numbers) - len(numbers)
         entry.numbers = numbers
         self.bytes -= gained
-        self._room.bytes -= gained
+        self._usage.bytes -= gained
 
     def end(self) -> None:
         """Remove everything, as the session has ended."""
-        self._room.bytes -= self.bytes
+        self._usage.bytes -= self.bytes
         self.bytes = 0
         self.entries.clear()
 
@@ -120,7 +120,7 @@ class UnsettledQueue:
         return (
             len(self.entries) > config.queue_messages
             or self.bytes > config.queue_bytes
-            or self._room.bytes > config.total_bytes
+            or self._usage.bytes > config.total_bytes
         )
 
     @property
@@ -130,7 +130,7 @@ class UnsettledQueue:
         return (
             2 * len(self.entries) < config.queue_messages
             and 2 * self.bytes < config.queue_bytes
-            and self._room.bytes < config.total_bytes
+            and self._usage.bytes < config.total_bytes
         )
 
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:

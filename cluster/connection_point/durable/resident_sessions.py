@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
-from cluster.connection_point.durable import DurableSession, SharedRoom
+from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.users.gate import Gate, owner_of
 
@@ -18,7 +18,7 @@ class ResidentSessions:
 
     def __init__(self, config: Config) -> None:
         self.journal = Journal()
-        self.room = SharedRoom()
+        self.usage = SharedUsage()
         self.last_end = 0
         """The journal's portion that removes the session that ended last, or the copy that was discarded last."""
         self._config = config
@@ -45,7 +45,7 @@ class ResidentSessions:
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions of an earlier incarnation; return them, with those that were about to move here."""
         for saved in recovered.sessions:
-            session = DurableSession.restored(saved, self.journal, self.room, *self._limits())
+            session = DurableSession.restored(saved, self.journal, self.usage, *self._limits())
             known = self._sessions if session.arriving is None else self._arriving
             known[session.client_id] = session
         return [*self._sessions.values(), *self._arriving.values()]
@@ -58,7 +58,7 @@ class ResidentSessions:
     def arrive(self, number: int, client_id: str) -> DurableSession:
         """Return a new session for one that is about to move here. It may exceed the limit, as it must not be lost."""
         assert client_id not in self._arriving, f"{client_id} arrives already"
-        session = DurableSession(number, client_id, self.journal, self.room, *self._limits())
+        session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
         self._arriving[client_id] = session
         return session
 
@@ -75,7 +75,7 @@ class ResidentSessions:
         """Begin a session."""
         assert client_id not in self._sessions, f"{client_id} has a session"
         assert not self.full, "more sessions than may be"
-        session = DurableSession(number, client_id, self.journal, self.room, *self._limits())
+        session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
         self._sessions[client_id] = session
         return session
 
@@ -90,15 +90,15 @@ class ResidentSessions:
         self.journal.write(EndSession(session.number))
         self.last_end = self.journal.present
 
-    def count_anew(self) -> None:
+    def restart_mark_expiry(self) -> None:
         """Let sessions keep their marks for the whole time again, as a recovery begins (`marks.py`)."""
         for session in self._sessions.values():
-            session.count_anew()
+            session.restart_mark_expiry()
 
-    def forget_marks(self, now_ms: int) -> None:
+    def expire_marks(self, now_ms: int) -> None:
         """Delete the marks of sessions that have moved long ago; not to be called in a recovery."""
         for session in self._sessions.values():
-            session.see_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
+            session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 
     def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
         """Return those without a connection for longer than they are kept, or whose user there is no more; about once a

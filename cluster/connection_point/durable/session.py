@@ -17,11 +17,11 @@ import msgspec
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.guard import Guard, fingerprint
+from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Chunk, Position
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
 from cluster.connection_point.durable.entries import (
-    FramePortion,
-    HeldSubscription,
+    NotifyBatch,
     OwedNotification,
     StoredNotification,
     decode_entries,
@@ -29,7 +29,7 @@ from cluster.connection_point.durable.entries import (
 from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.places import RESERVED, Places
-from cluster.connection_point.durable.queue import SharedRoom, UnsettledQueue
+from cluster.connection_point.durable.queue import SharedUsage, UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.shelf import Shelf
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
@@ -71,7 +71,7 @@ class _Receipt(NamedTuple):
     closed: list[int]
 
 
-class DurableSession:
+class DurableSession(SessionQueue):
     """The session. number: names it at this connection point, and is never used for another one.
 
     journal: is told when something is to be written. room: the bytes of all sessions of the connection point.
@@ -83,7 +83,7 @@ class DurableSession:
         number: int,
         client_id: str,
         journal: Journal,
-        room: SharedRoom,
+        usage: SharedUsage,
         config: Durable,
         flow: Flow,
         frame_bytes: int,
@@ -120,13 +120,13 @@ class DurableSession:
         """Since when there is no connection; None while there is one, or until the first Tick after a restart."""
         self._journal = journal
         self._flow = flow
-        self._queue = UnsettledQueue(number, room, config)
+        self._queue = UnsettledQueue(number, usage, config)
         self._places = Places(self._queue)
         self._delivery_progress = DeliveryProgress(self._queue, config, flow, frame_bytes)
         self._losses = Losses()
-        self._shelf = Shelf(number, room, config)
+        self._shelf = Shelf(number, usage, config)
         self._settlement = Settlement(
-            client_id, config.max_deliver, self._queue, self._delivery_progress, self._losses, journal, self._changed
+            client_id, config.max_deliver, self._queue, self._delivery_progress, self._losses, journal, self.save
         )
         self._unread = UnreadSubscriptions(
             self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses, self._blocks
@@ -134,11 +134,11 @@ class DurableSession:
 
     @classmethod
     def restored(
-        cls, saved: SavedSession, journal: Journal, room: SharedRoom, config: Durable, flow: Flow, frame_bytes: int
+        cls, saved: SavedSession, journal: Journal, usage: SharedUsage, config: Durable, flow: Flow, frame_bytes: int
     ) -> DurableSession:
         """Return the session from disk. Notifications that may have been in flight are flagged."""
         state = decode_state(saved.state)
-        session = cls(saved.session, state.client_id, journal, room, config, flow, frame_bytes)
+        session = cls(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
         queue, delivery_progress = session._queue, session._delivery_progress
         session.instance = state.instance
         session.expires_s = state.expires_s
@@ -155,7 +155,7 @@ class DurableSession:
         queue.stored = state.next_position - 1
         queue.settled = Ranges(state.settled)
         queue.discarded = state.upto
-        session._losses.untold = dict(state.untold)
+        session._losses.unreported = dict(state.untold)
         for held in saved.subscriptions:
             session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
         session._unread.parted = state.parted
@@ -167,7 +167,7 @@ class DurableSession:
             for position, one in enumerate(decode_entries(encoded), first):
                 if position > state.upto and position not in queue.settled:
                     queue.add(OwedNotification.stored(position, one), stored=True)
-        session._unread.leave_doubles()
+        session._unread.remove_duplicates()
         session._resume_places(state)
         if saved.deliveries:
             known = decode_deliveries(saved.deliveries)
@@ -183,7 +183,7 @@ class DurableSession:
             journal.changed(session)
         return session
 
-    def _changed(self) -> None:
+    def save(self) -> None:
         self._journal.changed(self)
 
     # What it is owed ---------------------------------------------------------------------------------------------
@@ -252,7 +252,7 @@ class DurableSession:
             self._delivery_progress.ready.append(entry.position)
             if entry.blocks:
                 blocked = Position(entry.position)
-        self._changed()
+        self.save()
         self._trim()
         return blocked
 
@@ -292,25 +292,25 @@ class DurableSession:
         """Return what the client is to be told of what was removed since the last call."""
         frames = self._losses.take()
         if frames:
-            self._changed()
+            self.save()
         return frames
 
     # Subscriptions -----------------------------------------------------------------------------------------------
 
-    def hold(self, number: int, held: HeldSubscription) -> None:
+    def save_subscription(self, number: int, held: HeldSubscription) -> None:
         """Add or update a subscription; it is on disk with the journal's present portion."""
         self.subscriptions[number] = held
         self._journal.write(SaveSubscription(self.number, number, *held))
 
-    def renew(self, number: int, normal_form: bytes) -> None:
+    def save_normal_form(self, number: int, normal_form: bytes) -> None:
         """Note a subscription's new normal form, as its user's permission or its context has changed."""
-        self.hold(number, self.subscriptions[number]._replace(normal_form=normal_form))
+        self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
-    def own(self) -> None:
+    def mark_owned(self) -> None:
         """Take note that the session belongs to a user."""
         if not self.is_owned:
             self.is_owned = True
-            self._changed()
+            self.save()
 
     def close(self, number: int) -> None:
         """Remove a subscription, here and on disk."""
@@ -320,7 +320,7 @@ class DurableSession:
             self.served(number)
         if number in self._shelf.numbers:
             self._shelf.close(number)
-            self._changed()
+            self.save()
 
     def keep(self, live: Column) -> None:
         """Settle what waits for subscriptions that are not `live` (a mask by number): nobody wants it any more."""
@@ -343,14 +343,14 @@ class DurableSession:
         wanted = {number for number in numbers if number in self.subscriptions}
         assert not wanted & self.serving.keys(), "what is valid comes in its place in the queue"
         moved = self._unread.set_aside(wanted, kept)
-        self._changed()
+        self.save()
         self._trim()
         return moved
 
     def _read_all(self) -> None:
         """Put all that was set aside into the queue; what both together have beyond the quota is removed from it
         first."""
-        self._unread.make_room()
+        self._unread.trim_for_merge()
         self.set_aside(())
 
     # What is valid -----------------------------------------------------------------------------------------------
@@ -368,9 +368,9 @@ class DurableSession:
     def serve(self, number: int, initial: Initial) -> None:
         """Reserve positions for a new subscription that is to be given valid publications before live ones."""
         self._places.open(number, initial)
-        self._changed()
+        self.save()
 
-    def has_room(self, number: int) -> bool:
+    def accepts_valid(self, number: int) -> bool:
         """Tell whether a subscription may be given more valid publications.
 
         Without a connection they fill the queue to half of its quota. With one they may go beyond, up to AHEAD at a
@@ -390,7 +390,7 @@ class DurableSession:
         last = next(reversed(entries)) if entries else 0
         blocks = self._blocks(columns.pack(columns.UINT32, [number]))
         positions = self._places.give(number, publications, blocks=blocks)
-        self._changed()
+        self.save()
         if positions and positions[0] < last:
             # Live ones are behind them.
             self._queue.sort()
@@ -402,11 +402,11 @@ class DurableSession:
     def served(self, number: int) -> None:
         """End giving valid publications to a subscription: it has them all, or is closed. Live ones may be sent now."""
         self._places.close(number)
-        self._changed()
+        self.save()
 
     def _resume_places(self, state: SavedState) -> None:
         if self._places.resume(state.places, state.given, self.subscriptions):
-            self._changed()
+            self.save()
         self.context_valid.update(self.subscriptions.keys() & state.context_valid)
         for number in self.context_valid & self.serving.keys():
             self.serving[number].live_has_gaps = True
@@ -442,7 +442,7 @@ class DurableSession:
         self._settlement.reports_handed = reports_handed
         self.detached_ms = None
         self._delivery_progress.attach(window)
-        self._changed()
+        self.save()
 
     def keep_for(self, expires_s: int) -> None:
         """End so long after the connection that is about to end; 0 changes nothing."""
@@ -459,20 +459,20 @@ class DurableSession:
         for entry in self._queue.entries.values():
             entry.blocks = False
         self._settlement.trim()
-        self._changed()
+        self.save()
 
-    def take(self, guard: Guard | None = None) -> list[FramePortion]:
+    def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
         """Return what may be sent now, as portions that fit one frame each; it counts as underway. What the guard does
         not admit is settled."""
         withheld: list[OwedNotification] = []
-        portions = self._delivery_progress.take(self._places.end, guard, withheld)
+        batches = self._delivery_progress.take(self._places.end, guard, withheld)
         for entry in withheld:
             self._settlement.narrow(entry, b"")
-        return portions
+        return batches
 
-    def consume(self, position: int) -> bool:
+    def consume(self, upto: int) -> bool:
         """Settle everything up to the position, as the client asks. Returns False if it was never sent that far."""
-        return self._settlement.consume(position)
+        return self._settlement.consume(upto)
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
         """Settle the positions that the client acknowledges. Returns False if one of them was never sent."""
@@ -494,7 +494,7 @@ class DurableSession:
     def retry_due(self, now_ms: int) -> None:
         """Send the refused notifications again whose delay is over."""
         if self._delivery_progress.retry_due(now_ms):
-            self._changed()
+            self.save()
 
     # Another home ------------------------------------------------------------------------------------------------
 
@@ -509,14 +509,14 @@ class DurableSession:
         self._queue.next = after
         self._queue.stored = after - 1
         for number, held in subscriptions.items():
-            self.hold(number, held)
-        self._changed()
+            self.save_subscription(number, held)
+        self.save()
 
     def freeze(self, to: int) -> None:
         """Take nothing more as soon as that is on disk, as the session is about to move."""
         self._read_all()
         self.frozen_to = to
-        self._changed()
+        self.save()
 
     def handed(self) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
         """Return everything, for `take_over`: the state, the deliveries, and the notifications by position."""
@@ -545,7 +545,7 @@ class DurableSession:
         self.name, self.receives = state.name, state.receives
         self.mqtt = state.mqtt
         self.is_owned = self.is_owned or state.owned
-        self._losses.untold = dict(state.untold)
+        self._losses.unreported = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
         delivery_progress = self._delivery_progress
         delivery_progress.deliveries = decode_deliveries(deliveries)
@@ -569,15 +569,10 @@ class DurableSession:
             if len(kept) < len(numbers):
                 self._settlement.narrow(entry, columns.pack(columns.UINT32, kept))
         self._settlement.only(self.subscriptions)
-        self._changed()
+        self.save()
         self._settlement.trim()
 
-    @property
-    def keeps_marks(self) -> bool:
-        """Whether the session itself recognises doubles, or takes nothing at all."""
-        return self.frozen or self.marks is not None
-
-    def offered(self, chunk: Chunk) -> Chunk:
+    def deduplicate(self, chunk: Chunk) -> Chunk:
         """Return the chunk without what this session, which has moved, was offered before, here or at a former home."""
         assert self.marks is not None, f"{self.client_id} has not moved"
         return self.marks.new_of(chunk, self.mark)
@@ -589,17 +584,17 @@ class DurableSession:
         self._journal.write(SaveMark(self.number, *origin, sequence))
         return True
 
-    def count_anew(self) -> None:
+    def restart_mark_expiry(self) -> None:
         """Keep the marks for the whole time again, as a recovery begins: what was underway comes again."""
         if self.marks is not None:
             self.marks.since_ms = None
 
-    def see_marks(self, now_ms: int, away_ms: int) -> None:
+    def expire_marks(self, now_ms: int, away_ms: int) -> None:
         """Delete the marks when they can no longer matter; see `marks.py`."""
         if self.marks is not None and self.frozen_to is None and self.marks.over(now_ms, away_ms):
             self.marks = None
             self._journal.write(ForgetMarks(self.number))
-            self._changed()
+            self.save()
 
     # On disk -----------------------------------------------------------------------------------------------------
 
@@ -630,7 +625,7 @@ class DurableSession:
             self.upto,
             queue.settled.pairs(),
             self.window,
-            self._losses.untold,
+            self._losses.unreported,
             places.placed(),
             places.given(),
             self.name,

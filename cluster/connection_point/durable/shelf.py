@@ -20,7 +20,7 @@ import msgspec
 
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
-from cluster.connection_point.durable.queue import SharedRoom
+from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.journal import ASIDE, Append, DiscardAside, Write
 from cluster.wire import columns
 
@@ -33,9 +33,9 @@ class Shelf:
     _closed:  subscriptions that were closed; their notifications are removed with the next `gather`.
     """
 
-    def __init__(self, session: int, room: SharedRoom, config: Durable) -> None:
+    def __init__(self, session: int, usage: SharedUsage, config: Durable) -> None:
         self._session = session
-        self._room = room
+        self._usage = usage
         self._config = config
         self.numbers: set[int] = set()
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
@@ -78,13 +78,13 @@ class Shelf:
     def _add(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
         self.bytes += entry.size
-        self._room.bytes += entry.size
+        self._usage.bytes += entry.size
 
     def _remove(self, place: int) -> OwedNotification:
         entry = self.entries.pop(place)
         self.again.discard(place)
         self.bytes -= entry.size
-        self._room.bytes -= entry.size
+        self._usage.bytes -= entry.size
         self._gone = max(self._gone, place if not self.entries else next(iter(self.entries)) - 1)
         return entry
 
@@ -94,7 +94,7 @@ class Shelf:
         while self.entries and (
             len(self.entries) + messages > config.queue_messages
             or self.bytes + size > config.queue_bytes
-            or self._room.bytes > config.total_bytes
+            or self._usage.bytes > config.total_bytes
         ):
             if self._closed:
                 self._drop_closed()
@@ -148,8 +148,8 @@ class Shelf:
         for end in range(1, len(fresh) + 1):
             if end < len(fresh) and fresh[end] == fresh[end - 1] + 1:
                 continue
-            portion = [self.entries[place].to_store(again=place in self.again) for place in fresh[begin:end]]
-            writes.append(Append(self._session, fresh[begin], fresh[end - 1], msgspec.msgpack.encode(portion)))
+            segment = [self.entries[place].to_store(again=place in self.again) for place in fresh[begin:end]]
+            writes.append(Append(self._session, fresh[begin], fresh[end - 1], msgspec.msgpack.encode(segment)))
             begin = end
         return writes
 
@@ -165,7 +165,7 @@ class Shelf:
 
     def end(self) -> None:
         """The session is over; it takes no room any more."""
-        self._room.bytes -= self.bytes
+        self._usage.bytes -= self.bytes
         self.bytes = 0
         self.entries.clear()
         self.again.clear()

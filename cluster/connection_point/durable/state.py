@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.connection_point.durable.losses import Untold
+from cluster.connection_point.durable.losses import Unreported
 from cluster.connection_point.durable.places import Given, Placed
 from cluster.wire.mqtt_state import MqttState
 
@@ -34,7 +34,7 @@ class SavedState(msgspec.Struct, array_like=True):
     upto: int
     settled: list[tuple[int, int]]
     window: int
-    untold: Untold
+    untold: Unreported
     places: list[Placed] = []
     given: list[Given] = []
     name: int = 0

@@ -62,7 +62,7 @@ class UnreadSubscriptions:
                     moved += 1
         return moved
 
-    def make_room(self) -> None:
+    def trim_for_merge(self) -> None:
         """Remove from the shelf what it has beyond the quota of a session together with the queue, as all of it is
         about to go there."""
         self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
@@ -86,15 +86,18 @@ class UnreadSubscriptions:
                 self._delivery_progress.flag(entry.position)
         return len(back)
 
-    def leave_doubles(self) -> None:
+    def remove_duplicates(self) -> None:
         """After a crash, keep one copy of a notification that is on disk twice: the last, as it was moved there."""
         if not self.parted:
             return
         known: set[tuple[object, ...]] = set()
         for entry in reversed([*self._queue.entries.values(), *self._shelf.entries.values()]):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
-            told = entry.facts and (entry.facts.number, entry.facts.at_us)  # a rule may tell one reading several times
-            own = [(entry.run[0], entry.run[1], entry.sequence, number, told) for number in numbers]
+            result = entry.facts and (
+                entry.facts.number,
+                entry.facts.at_us,
+            )  # a rule may tell one reading several times
+            own = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
             rest = [number for number, one in zip(numbers, own, strict=True) if one not in known]
             known.update(own)
             if len(rest) < len(numbers) and entry.position < ASIDE:

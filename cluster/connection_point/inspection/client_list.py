@@ -22,24 +22,24 @@ FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 
 
-def clients_listed(question: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
-    """Return the first clients that fit the question, and counts of all that do; see `Admin.clients`.
+def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
+    """Return the first clients that fit the request, and counts of all that do; see `Admin.clients`.
 
     Cost: linear in the sessions of this connection point.
     """
-    prefix = question.prefix
+    prefix = request.prefix
     fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
     for session in fitting:
         measure_rates(session, now_ms)
-    amount = _AMOUNTS[question.order]
-    first = heapq.nsmallest(question.top, fitting, key=lambda session: (-amount(session), session.client_id))
+    amount = _AMOUNTS[request.order]
+    first = heapq.nsmallest(request.top, fitting, key=lambda session: (-amount(session), session.client_id))
     rows = [_row(session, slot, table, with_filters=session.client_id == prefix) for session in first]
     counts = {
         "total": len(fitting),
         "behind": sum(_is_behind(session, table) for session in fitting),
         "holding": sum(1 for session in fitting if session.holds),
     }
-    return Explained(question.question, msgspec.json.encode({**counts, "clients": rows}))
+    return Explained(request.question, msgspec.json.encode({**counts, "clients": rows}))
 
 
 def measure_rates(session: Session, now_ms: int) -> None:
@@ -61,17 +61,9 @@ def _sent(session: Session) -> int:
     return session.outbox.flight.sent + session.traffic.durable_sent
 
 
-def _waiting(session: Session) -> int:
-    """Return how many notifications the client has not consumed, sent or not."""
-    if session.durable is not None:
-        return session.durable.unsettled
-    outbox = session.outbox
-    return outbox.queued + outbox.flight.sent - outbox.flight.consumed
-
-
 def _is_behind(session: Session, table: ClientTable) -> bool:
     """Tell whether notifications are queued because a connected client does not take them."""
-    queue = session.outbox if session.durable is None else session.durable
+    queue = session.queue
     if not queue.queued or session.connection is None:
         return False
     connection = table.connections.get(session.connection)
@@ -87,7 +79,7 @@ def _rate(session: Session) -> float:
 
 
 _AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
-    "waiting": _waiting,
+    "waiting": lambda session: session.queue.unsettled,
     "dropped": _dropped,
     "rate": _rate,
     "name": lambda _: 0,
@@ -111,7 +103,7 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
         "subscriptions": len(session.subscriptions.held),
         "published": session.traffic.published,
         "sent": _sent(session),
-        "waiting": _waiting(session),
+        "waiting": session.queue.unsettled,
         "dropped": _dropped(session),
         "publications_per_s": publications_per_s,
         "notifications_per_s": notifications_per_s,
@@ -121,7 +113,7 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
 
 
 def _filters(session: Session) -> list[dict[str, Any]]:
-    held = session.subscriptions.asked if session.durable is None else session.durable.subscriptions
+    held = session.subscription_texts
     return [
         {"number": number, "filter": _cut(held[number].filter), "policy": held[number].policy}
         for number in islice(held, FILTERS_MAX)

@@ -15,7 +15,7 @@ from cluster.messages import Explained, ListUsage
 from cluster.users.usage import Usage
 
 
-def usage_listed(question: ListUsage, table: ClientTable, filter_work: FilterWork, now_ms: int) -> Explained:
+def usage_listed(request: ListUsage, table: ClientTable, filter_work: FilterWork, now_ms: int) -> Explained:
     """Return a Usage for each user that has a session here. Cost: linear in the sessions."""
     users: dict[str, Usage] = defaultdict(Usage)
     for session in table.sessions.values():
@@ -27,7 +27,7 @@ def usage_listed(question: ListUsage, table: ClientTable, filter_work: FilterWor
         usage.add(Usage(connections, len(session.subscriptions.held), *(session.traffic.rates or (0.0, 0.0))))
         usage.filter_bytes += session.subscriptions.held.size
         usage.held_by.update(_limits_reached(session, usage.connections, filter_work, now_ms))
-    return Explained(question.question, msgspec.json.encode(users))
+    return Explained(request.question, msgspec.json.encode(users))
 
 
 def _limits_reached(session: Session, connections: int, filter_work: FilterWork, now_ms: int) -> Iterator[str]:

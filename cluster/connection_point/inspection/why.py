@@ -27,47 +27,47 @@ Document = dict[str, Any]
 
 
 def explained(
-    question: Explain,
+    request: Explain,
     recent: Recent,
     subscriber: Session | None,
     connection: Connection | None,
     publisher: Session | None,
-    underway: Callable[[int], bool],
+    is_pending: Callable[[int], bool],
     own_form: Callable[[Session, int], bytes],
     now_us: int = 0,
 ) -> Explained:
     """Return the answer.
 
-    connection: the subscriber's, if it has one. underway: whether a change is not confirmed. own_form: the normal form
+    connection: the subscriber's, if it has one. is_pending: of a change. own_form: the normal form
     of a subscription's filter, without its user's permission. now_us: the time of day.
     """
     document: Document = {}
     if subscriber is not None:
-        document["subscriber"] = _subscriber(question, recent, subscriber, connection, underway, own_form, now_us)
-    if question.publisher:
-        facts = _publisher(question, recent, publisher)
+        document["subscriber"] = _subscriber(request, recent, subscriber, connection, is_pending, own_form, now_us)
+    if request.publisher:
+        facts = _publisher(request, recent, publisher)
         if facts:
             document["publisher"] = facts
-    return Explained(question.question, msgspec.json.encode(document))
+    return Explained(request.question, msgspec.json.encode(document))
 
 
 def _subscriber(
-    question: Explain,
+    request: Explain,
     recent: Recent,
     session: Session,
     connection: Connection | None,
-    underway: Callable[[int], bool],
+    is_pending: Callable[[int], bool],
     own_form: Callable[[Session, int], bytes],
     now_us: int,
 ) -> Document:
-    outbox, durable = session.outbox, session.durable
+    outbox = session.outbox
     facts: Document = {
         "client_id": session.client_id,
         "client": session.key,
         "connected": connection is not None,
         "reads": connection is not None and connection.full_ms is None,
-        "credit": outbox.has_credit() if durable is None else durable.has_credit(),
-        "queued": outbox.queued if durable is None else durable.queued,
+        "credit": session.queue.has_credit(),
+        "queued": session.queue.queued,
         "sent": outbox.flight.sent,
         "consumed": outbox.flight.consumed,
         "held_runs": len(session.holds),
@@ -76,7 +76,7 @@ def _subscriber(
         "subscription": None,
         "notification": None,
     }
-    number = question.number
+    number = request.number
     if number in session.subscriptions.held:
         change = session.subscriptions.held[number]
         asked = session.subscriptions.asked.get(number)
@@ -86,7 +86,7 @@ def _subscriber(
             "policy": None if asked is None else asked.policy,
             "asked_us": None if asked is None else asked.asked_us,
             "change": change.change,
-            "confirmed": not underway(change.change),
+            "confirmed": not is_pending(change.change),
             "normal_form": own_form(session, number),
             "permission": None if session.permission.unrestricted_receive else session.permission.receives,
             "dropped_lately": recent.drops(session.key, number),
@@ -98,30 +98,30 @@ def _subscriber(
             facts["subscription"]["context"] = {name: session.context.get(name) for name in names}
         if names and session.context_filters is not None:
             facts["subscription"]["context_us"] = session.context_filters.changed_us
-    if question.publisher:
-        facts["notification"] = _notification(question, recent, session) or _folded(question, session, now_us)
+    if request.publisher:
+        facts["notification"] = _notification(request, recent, session) or _folded(request, session, now_us)
     return facts
 
 
-def _folded(question: Explain, session: Session, now_us: int) -> Document | None:
+def _folded(request: Explain, session: Session, now_us: int) -> Document | None:
     """Return that the subscription's rule has taken the publication, and how it stands; None if that is not known."""
-    folded = session.folds.get(question.number)
-    found = None if folded is None else folded.explain(question.publisher, question.sequence, now_us)
+    folded = session.folds.get(request.number)
+    found = None if folded is None else folded.explain(request.publisher, request.sequence, now_us)
     if found is None:
         return None
-    return {"state": "folded", "taken_us": found[0], "detail": found[1], "numbers": [question.number]}
+    return {"state": "folded", "taken_us": found[0], "detail": found[1], "numbers": [request.number]}
 
 
-def _notification(question: Explain, recent: Recent, session: Session) -> Document | None:
+def _notification(request: Explain, recent: Recent, session: Session) -> Document | None:
     """Return where the publication's notification is: waiting, sent, consumed or dropped; None if there is no trace."""
     if session.durable is not None:
-        return session.durable.find(question.publisher, question.sequence)
+        return session.durable.find(request.publisher, request.sequence)
     for chunk in session.outbox.waiting():
-        found = look(columns_of(chunk), question.publisher, question.sequence)
+        found = look(columns_of(chunk), request.publisher, request.sequence)
         if found is not None:
             _, taken_us, numbers = found
             return {"state": "waiting", "taken_us": taken_us, "numbers": numbers}
-    kept = recent.find(session.key, question.publisher, question.sequence)
+    kept = recent.find(session.key, request.publisher, request.sequence)
     if kept is None:
         return None
     if kept.reason:
@@ -130,9 +130,9 @@ def _notification(question: Explain, recent: Recent, session: Session) -> Docume
     return {"state": state, "taken_us": kept.taken_us, "numbers": kept.numbers}
 
 
-def _publisher(question: Explain, recent: Recent, session: Session | None) -> Document:
+def _publisher(request: Explain, recent: Recent, session: Session | None) -> Document:
     facts: Document = {}
-    name, sequence = question.publisher, question.sequence
+    name, sequence = request.publisher, request.sequence
     if session is not None:
         facts["published"] = (
             None if session.publications.next_sequence is None else session.publications.next_sequence - 1

@@ -171,8 +171,7 @@ class SessionReceiver:
         if arrival is not None and arrival.handover != message.handover:
             if arrival.session is not None and message.frozen and arrival.source == sender:
                 # Another incarnation of a home that takes nothing any more: what is here is the only copy.
-                durable = arrival.session.durable
-                assert durable is not None, "not durable"
+                durable = arrival.session.as_durable
                 arrival.handover = message.handover
                 durable.arriving = sender, message.handover
                 self._journal.changed(durable)
@@ -248,8 +247,7 @@ class SessionReceiver:
     def _finish(self, client_id: str, arrival: ArrivingSession) -> None:
         session, pieces = arrival.session, arrival.handed
         assert session is not None, "handed over before it was opened"
-        durable = session.durable
-        assert durable is not None, "not durable"
+        durable = session.as_durable
         arrival.finishing = True
         entries = [entry for piece in pieces if piece.entries for entry in _entries_decoder.decode(piece.entries)]
         marks = [mark for piece in pieces for mark in piece.marks]

@@ -177,8 +177,7 @@ class SessionSender:
     def _bring(self, hand: DepartingSession) -> None:
         """Send the session's subscriptions to its new home; choose one first, if there is none."""
         self._flushes = False
-        durable = hand.session.durable
-        assert durable is not None, "not durable"
+        durable = hand.session.as_durable
         if hand.receiver is None:
             view = self._membership.view
             others = [] if view is None else [slot for slot in view.connection_points if slot != self._membership.slot]
@@ -215,8 +214,7 @@ class SessionSender:
 
     def _hand(self, hand: DepartingSession) -> None:
         """Send everything that the session has to its new home."""
-        durable = hand.session.durable
-        assert durable is not None, "not durable"
+        durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
         name, keep = durable.client_id, hand.handover
         pieces = [HandSession(keep, name, 0, False, state, deliveries, b"", [])]
@@ -303,9 +301,8 @@ class SessionSender:
         self._flushes = False
         self._freezes = True
         for hand in self._hands.values():
-            assert hand.session.durable is not None, "not durable"
             assert hand.receiver is not None, "held by nobody"
-            hand.session.durable.freeze(hand.receiver)
+            hand.session.as_durable.freeze(hand.receiver)
         self._journal.then(self._freeze)
 
     def _freeze(self) -> None:
@@ -314,8 +311,7 @@ class SessionSender:
         self._marks = self._watermarks.copy()
         for hand in list(self._hands.values()):
             session = hand.session
-            assert session.durable is not None, "not durable"
-            session.durable.frozen = True
+            session.as_durable.frozen = True
             if session.connection is not None:
                 address = next((one for one in self._addresses if one), "")
                 code = "redirect" if address else "unavailable"

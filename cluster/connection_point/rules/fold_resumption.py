@@ -43,9 +43,8 @@ class FoldResumption:
         self._folds.away_since_us = recovered.listening_us
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]
-            assert session.durable is not None, "not durable"
             # A release without durable rules leaves `receives` out, and has passed matches by the rows.
-            are_current = session.durable.receives is not None
+            are_current = session.as_durable.receives is not None
             for folded in self.open_held(session):
                 if folded.query is None:
                     continue
@@ -58,8 +57,7 @@ class FoldResumption:
 
     def open_held(self, session: Session) -> list[FoldedSubscription]:
         """Begin a fold for each rule of a durable session that comes from disk or is about to move here."""
-        durable = session.durable
-        assert durable is not None, "not durable"
+        durable = session.as_durable
         for number, held in durable.subscriptions.items():
             try:
                 filter, query = read_subscription(held.filter, WIDEST_LIMITS)

@@ -190,7 +190,7 @@ class Folds:
             reason = f"subscription {frame.number} has no rule of its own"
             self._out.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
-        if not session.has_room:
+        if not session.is_within_limit:
             reason = "the client's queue is full: read what was told before"
             self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
@@ -218,8 +218,7 @@ class Folds:
 
     def see_permission(self, session: Session) -> None:
         """Restart the session's rules if its user may receive something else than when they made their state."""
-        durable = session.durable
-        if session.is_frozen or (durable is not None and durable.arriving is not None):
+        if session.is_frozen or session.queue.arriving is not None:
             return  # its next connection point looks when it has the state
         if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
             return
@@ -362,7 +361,10 @@ class Folds:
                 continue
             folded.due_us = None
             seen.append(folded)
-            if not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen) and folded.session.has_room:
+            if (
+                not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen)
+                and folded.session.is_within_limit
+            ):
                 self.store.changed(folded)
                 told = folded.fold.advance(self._clock_us)
                 if told:

@@ -162,8 +162,7 @@ class Changes:
         if normal_form != change.normal_form:
             change = self.note(session.key & SESSION_MASK, None, None, change.subscription, normal_form)
             session.subscriptions.held[number] = change
-            if session.durable is not None:
-                session.durable.renew(number, normal_form)
+            session.queue.save_normal_form(number, normal_form)
             self.send(session.access_point, [change])
         return change.change
 

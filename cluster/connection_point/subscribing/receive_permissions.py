@@ -111,11 +111,11 @@ class ReceivePermissions:
 
     def hold(self, session: Session, permission: Permission) -> None:
         """Let this permission hold for a session from here on."""
-        subscriptions, durable = session.subscriptions, session.durable
+        subscriptions = session.subscriptions
         session.permission = permission
         self._charge(session, permission.user)
-        if durable is not None and permission.user:
-            durable.own()
+        if permission.user:
+            session.queue.mark_owned()
         former, subscriptions.permission = subscriptions.permission, permission
         if former is None and not subscriptions.held and not subscriptions.closed_any:
             return  # the session is new
@@ -264,8 +264,7 @@ class ReceivePermissions:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:
             guard.until_us = min(guard.until_us, self._clock.time_us + CLOCKS_US)
-        if session.durable is not None:
-            self._durable_sessions.greet(session)
+        self._durable_sessions.greet(session)
 
     def _see_in_force(self) -> None:
         """Tell the coordinator, once, when the present users are in force for everything that is here."""

@@ -210,8 +210,7 @@ class SubscriptionIntake:
         filter, rule, normal_form, with_names, policy, stored_policy = accepted
         subscriptions = session.subscriptions
         valid = asks_for_valid = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
-        if session.durable is not None:
-            session.durable.hold(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
+        session.queue.save_subscription(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
             if rule is not None and session.folds[frame.number].awaits_state:

@@ -90,7 +90,7 @@ class InitialDelivery:
         """Write valid publications to the client as far as it has credit, and ask for more."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
-            while room := session.outbox.flight.room:
+            while room := session.outbox.flight.credit:
                 found, passed = initial.take(min(room, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial))
                 self._note_settled((*found, *passed))
                 given = found if session.guard is None else session.guard.admitted_valid(found)
@@ -127,12 +127,12 @@ class InitialDelivery:
                     self._folds.take_valid(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
                     del session.subscriptions.initials[initial.number]
-            elif durable.has_room(initial.number):
+            elif durable.accepts_valid(initial.number):
                 self._validity.ask_more(number, initial)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Put what has been found into the queue; return whether the subscription has been given everything."""
-        while not initial.over and durable.has_room(initial.number):
+        while not initial.over and durable.accepts_valid(initial.number):
             given, passed = initial.take(PIECE, self._limits.frame_bytes // 2, _wanted(session, initial))
             if not given and not passed:
                 break
@@ -164,9 +164,8 @@ class InitialDelivery:
 
     def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
         """Return a function from a publisher to its last sequence that was offered to the session live."""
-        if session.durable is not None and session.durable.marks is not None:
-            return session.durable.marks.upto
-        return self._watermarks.upto
+        marks = session.queue.marks
+        return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
         """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""

@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from fsspec.implementations.memory import MemoryFileSystem
 
 from actors.cli import main
-from cluster.connection_point.delivery.client_names import PORTION, ClientNames
+from cluster.connection_point.delivery.client_names import NAMES_PER_MESSAGE, ClientNames
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, NameClients, Peer, Send
 from cluster.output.disk import LocalDisk, RemoteDisk, open_disk
 from cluster.output.errors import OutputError
@@ -180,8 +180,8 @@ def test_exit_points_are_told_names_once_and_all_of_them_when_they_are_new() -> 
     naming.lane_up(Peer(CONNECTION_POINT, 3), out)
     naming.name(7, "lab")
     naming.name(7, "lab")
-    naming.tell(out)
-    naming.tell(out)
+    naming.flush(out)
+    naming.flush(out)
     assert out == [Send(first, NameClients([(7, "lab")], []))]
     out.clear()
     naming.lane_up(second, out)
@@ -190,13 +190,13 @@ def test_exit_points_are_told_names_once_and_all_of_them_when_they_are_new() -> 
     naming.lane_down(first)
     naming.end(7)
     naming.end(8)
-    naming.tell(out)
+    naming.flush(out)
     assert out == [Send(second, NameClients([], [7]))]
-    for number in range(PORTION + 1):
+    for number in range(NAMES_PER_MESSAGE + 1):
         naming.name(number, str(number))
     out.clear()
-    naming.tell(out)
-    assert [len(one.message.names) for one in out] == [PORTION, 1]
+    naming.flush(out)
+    assert [len(one.message.names) for one in out] == [NAMES_PER_MESSAGE, 1]
 
 
 # The command ------------------------------------------------------------------------------------------------------

@@ -33,20 +33,20 @@ class DropLog:
     """
 
     def __init__(self) -> None:
-        self._untold: dict[str, Drops] = {}
+        self._unreported: dict[str, Drops] = {}
         self._uncounted: dict[str, int] = {}
         self.total = 0
         self.on_drop: Callable[[str, Chunk], None] | None = None
 
     def __bool__(self) -> bool:
         """Tell whether the client is to be told of something."""
-        return bool(self._untold)
+        return bool(self._unreported)
 
     def add(self, lost: Chunk, reason: str) -> None:
         """Note that these notifications are dropped."""
-        drops = self._untold.get(reason)
+        drops = self._unreported.get(reason)
         if drops is None:
-            drops = self._untold[reason] = Drops()
+            drops = self._unreported[reason] = Drops()
         notifications = len(lost)
         if len(lost.numbers) <= FEW_BYTES:
             for number in columns.unpack(UINT32, lost.numbers):
@@ -70,5 +70,5 @@ class DropLog:
 
     def take(self) -> dict[str, Drops]:
         """Return what the client is to be told, by reason, once."""
-        drops, self._untold = self._untold, {}
+        drops, self._unreported = self._unreported, {}
         return drops

@@ -11,7 +11,7 @@ class Flight:
     """What is in flight to one client.
 
     sent, consumed: notifications since the session began, as the client counts them too.
-    _portions:      what is in flight: how many were sent up to and with each portion, and its bytes.
+    _batches:      what is in flight: how many were sent up to and with each portion, and its bytes.
     """
 
     def __init__(self, window: int, limit_bytes: int) -> None:
@@ -19,13 +19,13 @@ class Flight:
         self._limit_bytes = limit_bytes
         self.sent = 0
         self.consumed = 0
-        self._portions: list[tuple[int, int]] = []  # an empty deque would take 760 bytes of each connection
+        self._batches: list[tuple[int, int]] = []  # an empty deque would take 760 bytes of each connection
         self._bytes = 0
 
     @property
-    def room(self) -> int:
+    def credit(self) -> int:
         """How many more may be in flight; 0 while their bytes are at the limit."""
-        if self._portions and self._bytes >= self._limit_bytes:
+        if self._batches and self._bytes >= self._limit_bytes:
             return 0
         return max(self._window - (self.sent - self.consumed), 0)
 
@@ -37,7 +37,7 @@ class Flight:
     def add(self, count: int, size: int) -> None:
         """Count notifications as sent. size: their bytes."""
         self.sent += count
-        self._portions.append((self.sent, size))
+        self._batches.append((self.sent, size))
         self._bytes += size
 
     def consume(self, count: int) -> bool:
@@ -46,10 +46,10 @@ class Flight:
             return False
         self.consumed = count
         done = 0
-        for upto, size in self._portions:
+        for upto, size in self._batches:
             if upto > count:
                 break
             self._bytes -= size
             done += 1
-        del self._portions[:done]
+        del self._batches[:done]
         return True

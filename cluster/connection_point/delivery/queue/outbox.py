@@ -35,7 +35,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final, NewType
+from typing import Final
 
 import numpy as np
 
@@ -43,6 +43,7 @@ from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.delivery.queue.conflation import KeyAttributes, Newest
 from cluster.connection_point.delivery.queue.drops import FEW_BYTES, DropLog
 from cluster.connection_point.delivery.queue.flight import Flight
+from cluster.connection_point.delivery.queue.interface import Position, SessionQueue
 from cluster.language.queue_policy import (
     BLOCK,
     DISCONNECT,
@@ -70,9 +71,6 @@ _DISCONNECT: Final = 1
 RUN_NAME_BYTES = 160
 """The most that naming a run takes in a frame."""
 
-Position = NewType("Position", int)
-"""How often something was pushed: a place in the queue."""
-
 
 @dataclass(slots=True, eq=False)
 class _QueuedStretch:
@@ -88,7 +86,7 @@ class _QueuedStretch:
     beyond: bool = False
 
 
-class Outbox:
+class Outbox(SessionQueue):
     """The queue of one subscriber.
 
     queue_messages and queue_bytes bound what waits (but for block, see `admits`);
@@ -133,6 +131,10 @@ class Outbox:
         return self._messages + self._fresh_messages
 
     @property
+    def unsettled(self) -> int:
+        return self.queued + self.flight.sent - self.flight.consumed
+
+    @property
     def queued_bytes(self) -> int:
         """Bytes that they cost to keep, as `Chunk.size`."""
         return self._bytes + self._fresh_bytes
@@ -158,7 +160,7 @@ class Outbox:
         self._fresh.append(_QueuedStretch(self._pushed, chunk))
         self._fresh_messages += len(chunk)
         self._fresh_bytes += chunk.size
-        if not self._fits() and self.flight.room <= 0:
+        if not self._fits() and self.flight.credit <= 0:
             self._take_in()
         return self._pushed
 
@@ -170,7 +172,7 @@ class Outbox:
         )
 
     @property
-    def end(self) -> Position:
+    def last(self) -> Position:
         """The position behind everything that was pushed so far."""
         return self._pushed
 
@@ -228,8 +230,8 @@ class Outbox:
     def _cut(self, chunk: Chunk) -> Iterator[tuple[int, Chunk, bool]]:
         numbers = columns.u32(chunk.numbers)
         begins = columns.starts(columns.u32(chunk.matches))[:-1]
-        told = np.minimum(numbers, len(self._strictness) - 1)
-        own = np.where(numbers < len(self._strictness), self._strictness[told], _BLOCK).astype(np.int8)
+        clipped = np.minimum(numbers, len(self._strictness) - 1)
+        own = np.where(numbers < len(self._strictness), self._strictness[clipped], _BLOCK).astype(np.int8)
         strictness = np.maximum.reduceat(own, begins)
         conflating = np.minimum.reduceat(own, begins) == _LATEST
         kinds = strictness.astype(np.int16) * 2 + conflating
@@ -389,7 +391,10 @@ class Outbox:
 
     def has_credit(self) -> bool:
         """Tell whether anything may be written now."""
-        return self.flight.room > 0
+        return self.flight.credit > 0
+
+    def consume(self, upto: int) -> bool:
+        return self.flight.consume(upto)
 
     def take(self) -> list[Chunk]:
         """Return what may be written now, as chunks that fit one frame each; they count as sent."""
@@ -403,15 +408,15 @@ class Outbox:
         groups: list[list[Chunk]] = []
         group_size: int | None = None  # of the last group; None if nothing may join it
         while self._queue or self._fresh:
-            room = self.flight.room
-            if room <= 0:
+            credit = self.flight.credit
+            if credit <= 0:
                 break
             entry = next(iter(self._queue.values())) if self._queue else self._fresh[0]
             if self._sieve is not None and not self._sift(entry, self._sieve):
                 continue
             chunk = entry.chunk
             size = chunk.size
-            count = min(len(chunk), room)
+            count = min(len(chunk), credit)
             if size > self._frame_bytes:
                 count = min(count, max(1, self._fitting_frame(chunk)))
             rest = chunk.select(np.arange(count, len(chunk))) if count < len(chunk) else None
@@ -433,7 +438,7 @@ class Outbox:
     def _fits_one_frame(self) -> bool:
         """Return whether everything that is not settled may be sent now, and in one frame."""
         size = self._fresh_bytes
-        if self._fresh_messages > self.flight.room or size > self._frame_bytes:
+        if self._fresh_messages > self.flight.credit or size > self._frame_bytes:
             return False
         if len(self._fresh) == 1:
             return True

@@ -336,13 +336,12 @@ class ContextSwitching:
         session.context.clear()  # in place: the session's folds read this dict
         session.context.update(change.context)
         self._folds.context_changed(session)
-        if session.durable is not None:
-            self._journal.changed(session.durable)
+        session.queue.save()
 
     def _give_valid(self, session: Session, filters: ContextFilters, number: int) -> None:
         """Begin to look for what is valid for a subscription; called just before the new values are put in force."""
         subscriptions, filter = session.subscriptions, filters.by_number[number]
-        if session.durable is not None and number in session.durable.aside:
+        if number in session.queue.aside:
             filters.unserved.add(number)  # nobody reads it, so what it is given would use up the others' credit
             return
         filter.served = None if number in filters.unserved else filters.exact(number)

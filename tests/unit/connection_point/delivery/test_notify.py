@@ -9,7 +9,7 @@ import msgpack
 from msgspec.structs import replace
 
 from cluster.config import Config
-from cluster.connection_point.delivery.notification_writer import DROPS_TOLD_MS
+from cluster.connection_point.delivery.notification_writer import DROP_REPORT_MS
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, ClientFree, ClientFull, Delivered, Drain, Peer, Received
 from cluster.wire import frames
 from tests.unit.edge import NOW_US, Edge, deliver, publish, small_config
@@ -396,13 +396,13 @@ def test_drops_are_told_ten_times_a_second_at_the_most() -> None:
         edge.deliver(*rows(session, number))
         edge.drain()
     assert edge.machine.gauges()["dropped"] == 11, "counted at once"
-    edge.pass_ms(DROPS_TOLD_MS - 1)
+    edge.pass_ms(DROP_REPORT_MS - 1)
     edge.drain()
     assert edge.heard(connection) == []
     edge.pass_ms(1)
     edge.drain()
     assert edge.heard(connection) == [frames.Dropped("drop_oldest", 10, [(0, 10)])], "though nothing comes any more"
-    edge.pass_ms(DROPS_TOLD_MS)
+    edge.pass_ms(DROP_REPORT_MS)
     edge.drain()
     assert edge.heard(connection) == [], "once"
 
@@ -442,7 +442,7 @@ def test_drops_kept_back_for_a_client_that_left_are_forgotten() -> None:
     edge.deliver(*rows(session, 7))
     edge.drain()
     edge.close(connection)
-    edge.pass_ms(DROPS_TOLD_MS)
+    edge.pass_ms(DROP_REPORT_MS)
     edge.drain()
     assert edge.heard(connection) == []
 

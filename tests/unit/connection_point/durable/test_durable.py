@@ -67,7 +67,7 @@ def served(bench: Bench | None = None) -> tuple[Bench, int]:
 @pytest.mark.parametrize(
     ("said", "words"),
     [
-        (frames.Consumed(4), "position 4 reported as consumed, which was never sent"),
+        (frames.Consumed(4), "Consumed(4) is out of range of the notifications sent"),
         (frames.Settle(pack(UINT64, [4]), b""), "Settle names a position that was never sent"),
         (frames.Settle(b"", pack(UINT64, [4])), "Settle names a position that was never sent"),
         (frames.Settle(b"", b"", pack(UINT64, [4])), "Settle names a position that was never sent"),

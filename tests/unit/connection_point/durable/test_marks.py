@@ -55,7 +55,7 @@ class Moved:
 
     def pass_time(self, *moments_s: float) -> None:
         for moment in moments_s:
-            self.homes.forget_marks(round(1000 * moment))
+            self.homes.expire_marks(round(1000 * moment))
         self.sync()
 
     @property
@@ -68,7 +68,7 @@ class Moved:
 def test_what_the_former_home_had_is_not_taken_again() -> None:
     moved = Moved()
     assert moved.remembers
-    assert len(moved.session.offered(chunk(4, 3))) == 1
+    assert len(moved.session.deduplicate(chunk(4, 3))) == 1
     moved.sync()
     assert moved.saved.marks == [("p", 3, 6)]
 
@@ -77,10 +77,10 @@ def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
     moved = Moved()
     moved.pass_time(1, 1 + AWAY_S)
     assert moved.remembers
-    moved.session.offered(chunk(6, 1))
+    moved.session.deduplicate(chunk(6, 1))
     moved.pass_time(1.001 + AWAY_S)
     assert not moved.remembers
-    assert not moved.session.keeps_marks, "it goes by what the connection point remembers"
+    assert moved.session.marks is None, "it goes by what the connection point remembers"
     assert not moved.session.mark(("p", 3), 99)
     moved.sync()
     moved.restart()
@@ -92,7 +92,7 @@ def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
 def test_a_recovery_begins_the_time_anew() -> None:
     moved = Moved()
     moved.pass_time(1)
-    moved.homes.count_anew()
+    moved.homes.restart_mark_expiry()
     moved.pass_time(1 + AWAY_S, 2 + AWAY_S, 1 + 2 * AWAY_S)
     assert moved.remembers
     moved.pass_time(1.001 + 2 * AWAY_S)
@@ -112,8 +112,8 @@ def test_another_incarnation_begins_it_anew() -> None:
 
 def test_a_crash_before_that_is_on_disk_brings_them_back() -> None:
     moved = Moved()
-    moved.homes.forget_marks(1000)
-    moved.homes.forget_marks(1001 + 1000 * AWAY_S)
+    moved.homes.expire_marks(1000)
+    moved.homes.expire_marks(1001 + 1000 * AWAY_S)
     assert moved.session.marks is None
     moved.restart()
     assert moved.remembers

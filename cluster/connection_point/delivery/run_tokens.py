@@ -1,0 +1,115 @@
+"""Acknowledges runs of publications to the exit points, and so applies backpressure.
+
+An exit point sends each run with a token, and counts the run as delivered when the token comes back in Delivered. A
+token is withheld until every notification of its run is within the limit of its queue and, for a durable session, on
+disk.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from operator import itemgetter
+
+from cluster.connection_point.delivery.queue.interface import Position
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
+
+Token = tuple[int, int]
+"""An exit point's slot, and its token for a run."""
+
+_token = itemgetter(3)
+
+
+def tokens_of(exit_point: int, message: Deliver, runs: list[int]) -> list[Token]:
+    """Return the tokens of the message's runs with these indexes."""
+    return [(exit_point, _token(message.runs[run])) for run in runs]
+
+
+class RunTokens:
+    """The tokens that this connection point still has to return to exit points."""
+
+    def __init__(self, table: ClientTable, out: Output, journal: Journal) -> None:
+        self._table = table
+        self._out = out
+        self._journal = journal
+        self.held: dict[Token, int] = {}
+        """The withheld tokens, each with the number of queues and disk writes that it waits for."""
+        self._ready: dict[int, list[int]] = {}  # by exit point
+        self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
+        self._recoveries = 0  # a recovery invalidates all earlier tokens
+
+    def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
+        """Withhold the tokens until the session's queue admits the position."""
+        self._hold(tokens)
+        session.holds.append((position, tokens))
+
+    def hold_until_stored(self, tokens: list[Token]) -> None:
+        """Withhold the tokens until the journal's current batch is on disk."""
+        self._hold(tokens)
+        self._journal.then(partial(self._stored, self._recoveries, tokens))
+
+    def received(self, exit_point: int, message: Deliver) -> None:
+        """Queue the tokens of a processed message for sending, except those that are withheld."""
+        runs = (
+            [run for run in message.runs if (exit_point, _token(run)) not in self.held] if self.held else message.runs
+        )
+        if runs:
+            self._ready.setdefault(exit_point, []).extend(map(_token, runs))
+            self._is_due = self._is_due or not message.can_wait
+
+    def release(self, session: Session, *, everything: bool = False) -> None:
+        """Release the tokens whose notifications the session's queue now admits."""
+        released = 0
+        for position, tokens in session.holds:
+            if not everything and not session.queue.admits(position):
+                break
+            self._release(tokens)
+            released += 1
+        del session.holds[:released]
+        if not session.holds:
+            session.stalled_ms = None
+
+    def hurry(self) -> None:
+        """Make the next `flush` send all ready tokens, including those that are not urgent."""
+        self._is_due = bool(self._ready)
+
+    def flush(self) -> None:
+        """Send the ready tokens if any is urgent. Called once per round.
+
+        Other tokens accumulate until the next tick, which saves two of the seven process wake-ups per batch.
+        """
+        if self._is_due:
+            self._is_due = False
+            for exit_point, tokens in self._ready.items():
+                self._out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
+            self._ready = {}
+
+    def reset(self) -> None:
+        """Discard all tokens at the start of a recovery, which retransmits the unacknowledged runs."""
+        self._recoveries += 1
+        self.held = {}
+        self._ready = {}
+        for session in self._table.sessions.values():
+            session.holds.clear()
+            session.stalled_ms = None
+
+    def _hold(self, tokens: list[Token]) -> None:
+        for token in tokens:
+            self.held[token] = self.held.get(token, 0) + 1
+
+    def _stored(self, recoveries: int, tokens: list[Token]) -> None:
+        if recoveries == self._recoveries:
+            self._release(tokens)
+
+    def _release(self, tokens: list[Token]) -> None:
+        for token in tokens:
+            left = self.held[token] - 1
+            if left:
+                self.held[token] = left
+            else:
+                del self.held[token]
+                self._ready.setdefault(token[0], []).append(token[1])
+                self._is_due = True
