@@ -1,11 +1,11 @@
-"""What a connection point writes to its slot's own file, and the actions that wait until it is on disk.
+"""Batches a connection point's disk writes, and defers actions until those writes are durable.
 
-The machine does not write itself. It returns Store with a numbered batch, goes on, and gets Stored when this batch
-and all before it are on disk. Some messages may be sent only then: Delivered to an exit point, Done and Welcome to a
-client, a durable session's notifications. Each is an action that waits here for its batch.
+The state machine does no I/O. It returns a Store instruction with a numbered batch and continues. The shell reports
+Stored once that batch and all earlier ones are on disk. Some messages must wait until then: Delivered to an exit point,
+Done and Welcome to a client, and a durable session's notifications. They are registered as callbacks on their batch.
 
-A batch is everything that was gathered in one round. A durable session is asked once a round what is to be written of
-it, however much has happened to it (`durable/`). Valid publications are written one by one (`valid/valid.py`).
+A batch contains the writes of one round. A changed durable session is asked for its writes once per round, however
+often it changed (`durable/`). Valid publications are written individually (`valid/valid.py`).
 """
 
 from __future__ import annotations
@@ -18,28 +18,27 @@ from typing import Any, NamedTuple, Protocol
 from cluster.messages import Store
 
 ASIDE = 1 << 62
-"""Positions from here on are for notifications of subscriptions that nobody reads (`durable/shelf.py`); the positions
-of a queue never get this far."""
+"""The first on-disk position for notifications that are set aside (`durable/shelf.py`). No queue reaches it."""
 
-# What Store asks for. A session is named by its number, which is never used for another one --------------------
+# The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
 
 class SaveSession(NamedTuple):
-    """The session is in this state; it replaces the one of before."""
+    """Replace a session's saved state."""
 
     session: int
     state: bytes
 
 
 class SaveDeliveries(NamedTuple):
-    """How often which positions were delivered; replaces what was saved before."""
+    """Replace a session's delivery counts, which are encoded by position."""
 
     session: int
     deliveries: bytes
 
 
 class SaveMark(NamedTuple):
-    """The session, which has moved, has been offered what this publisher sent, up to this sequence."""
+    """Save a migrated session's watermark for one publisher (`durable/marks.py`)."""
 
     session: int
     publisher: str
@@ -48,19 +47,19 @@ class SaveMark(NamedTuple):
 
 
 class ForgetMarks(NamedTuple):
-    """Forget all that SaveMark has said of the session."""
+    """Delete all watermarks of a session."""
 
     session: int
 
 
 class EndSession(NamedTuple):
-    """Forget the session, its subscriptions and its notifications."""
+    """Delete a session with its subscriptions and notifications."""
 
     session: int
 
 
 class SaveSubscription(NamedTuple):
-    """The session holds this subscription. filter: as it was asked for."""
+    """Insert or replace a session's subscription. `filter` is the text that the client sent."""
 
     session: int
     number: int
@@ -70,39 +69,38 @@ class SaveSubscription(NamedTuple):
 
 
 class RemoveSubscription(NamedTuple):
-    """The session does not hold it any more."""
+    """Delete a session's subscription."""
 
     session: int
     number: int
 
 
 class SaveFold(NamedTuple):
-    """Changes to the state of a subscription's rule (`fold_store.py`).
-
-    removed: keys of which all parts are removed first. records: (key, part, bytes); each replaces what was there.
-    """
+    """Update the saved state of a subscription's rule."""
 
     session: int
     number: int
     removed: list[bytes]
+    """The keys whose records are deleted first."""
     records: list[tuple[bytes, int, bytes]]
+    """The (key, part, data) records to insert or replace."""
 
 
 class RemoveFold(NamedTuple):
-    """Forget all that SaveFold has said of the subscription."""
+    """Delete the saved state of a subscription's rule."""
 
     session: int
     number: int
 
 
 class SaveListening(NamedTuple):
-    """Readings could reach the connection point until this time, microseconds since 1970."""
+    """Record the last time at which the connection point could receive readings, in microseconds since 1970."""
 
     until_us: int
 
 
 class Append(NamedTuple):
-    """Notifications at the positions from `first` to `last`; encoded."""
+    """Append a segment of encoded notifications, with the positions from `first` to `last`."""
 
     session: int
     first: int
@@ -111,22 +109,21 @@ class Append(NamedTuple):
 
 
 class Discard(NamedTuple):
-    """Forget every Append that ends at or below the position."""
+    """Delete the session's segments that end at or before the position `upto`."""
 
     session: int
     upto: int
 
 
 class DiscardAside(NamedTuple):
-    """Discard, for notifications of subscriptions that are set aside (`durable/shelf.py`)."""
+    """Like Discard, but only for segments of notifications that are set aside (`durable/shelf.py`)."""
 
     session: int
     upto: int
 
 
 class Took(NamedTuple):
-    """Everything that the publisher sent up to this sequence has been received; it is in this batch or an earlier
-    one."""
+    """Save a publisher's watermark: its notifications up to this sequence are in this batch or an earlier one."""
 
     publisher: str
     instance: int
@@ -134,17 +131,18 @@ class Took(NamedTuple):
 
 
 class SaveValid(NamedTuple):
-    """The publication is valid, up to `until_us` (microseconds since 1970; None: until it is withdrawn).
+    """Insert or replace a valid publication, identified by (publisher, instance, sequence).
 
-    It replaces what was saved under (publisher, instance, sequence). time_us: when it was taken in. settled, key,
-    version: see Kept.
+    `settled`, `key` and `version` have the same meaning as in the store of valid publications (`valid/valid.py`).
     """
 
     publisher: str
     instance: int
     sequence: int
     time_us: int
+    """When the publication was accepted, in microseconds since 1970."""
     until_us: int | None
+    """When it expires, in microseconds since 1970; None if it is valid until withdrawn."""
     settled: bool
     payload: bytes
     key: str = ""
@@ -152,7 +150,7 @@ class SaveValid(NamedTuple):
 
 
 class RemoveValid(NamedTuple):
-    """The publication is not valid any more, or is another connection point's to keep."""
+    """Delete a publication that is no longer valid or has moved to another connection point."""
 
     publisher: str
     instance: int
@@ -160,7 +158,7 @@ class RemoveValid(NamedTuple):
 
 
 class SaveWithdrawal(NamedTuple):
-    """The publication has been withdrawn, and is not to be taken in again. The latest ones come last in Recovered."""
+    """Record that a publication was withdrawn, so that a retransmission does not make it valid again."""
 
     publisher: str
     instance: int
@@ -168,7 +166,7 @@ class SaveWithdrawal(NamedTuple):
 
 
 class RemoveWithdrawal(NamedTuple):
-    """Forget that the publication was withdrawn: only the latest withdrawals are remembered."""
+    """Delete the record of a withdrawal. Only the most recent withdrawals are kept."""
 
     publisher: str
     instance: int
@@ -176,7 +174,7 @@ class RemoveWithdrawal(NamedTuple):
 
 
 class DeadLetter(NamedTuple):
-    """Add this line (JSON) to the dead-letter file; it is there before the rest of the batch is."""
+    """Append a JSON line to the dead-letter file. The line is synced before the rest of the batch."""
 
     line: bytes
 
@@ -200,37 +198,42 @@ Write = OfSession | OfValid | Took | SaveListening | DeadLetter
 
 
 class SavedSession(NamedTuple):
-    """A session as it is on disk. deliveries: empty if never saved; segments: (first, last, entries), ascending;
-    marks: (publisher, instance, sequence); folds: by subscription, the records of SaveFold, ascending."""
+    """A durable session as read from disk."""
 
     session: int
     state: bytes
     deliveries: bytes
+    """The encoded delivery counts; empty if they were never saved."""
     subscriptions: list[SaveSubscription]
     segments: list[tuple[int, int, bytes]]
+    """(first position, last position, encoded notifications), in ascending order."""
     marks: list[tuple[str, int, int]] = []  # noqa: RUF012
+    """(publisher, instance, sequence) watermarks."""
     folds: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
+    """The sorted SaveFold records of each subscription."""
 
 
 class Recovered(NamedTuple):
-    """Everything that is on disk, for JournalRestored. listening_us: of the last SaveListening; 0 if there was none."""
+    """The contents of a connection point's file, as passed to it in JournalRestored."""
 
     sessions: list[SavedSession]
     took: list[Took]
     valid: list[SaveValid]
     withdrawals: list[SaveWithdrawal]
+    """Ordered from oldest to newest."""
     listening_us: int = 0
+    """The time in the last SaveListening; 0 if there was none."""
 
 
 class Journalled(Protocol):
-    """Something that is asked once a round what is to be written of it."""
+    """An object whose changes the journal collects once per round."""
 
     def gather(self) -> tuple[list[Write], Any]:
-        """Return the writes, and a receipt to be handed back when they are on disk."""
+        """Return the pending writes, and a receipt that is passed to `on_disk` once they are durable."""
         ...
 
     def on_disk(self, receipt: Any) -> None:
-        """Take note that the writes which `gather` returned with this receipt are on disk."""
+        """Called when the writes that `gather` returned with this receipt are on disk."""
         ...
 
 
@@ -241,50 +244,50 @@ class _Batch:
 
 
 class Journal:
-    """Batches, from being gathered to being on disk."""
+    """Collects writes into numbered batches, and runs callbacks when a batch is on disk."""
 
     def __init__(self) -> None:
         self.is_disk_full = False
-        """Whether the oldest batch waits for disk space."""
+        """Whether the oldest pending batch is waiting for disk space."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._actions: list[Callable[[], None]] = []
         self._batches: deque[tuple[int, _Batch]] = deque()
-        self._last = 0  # the number of the last batch asked for
-        self._upto = 0  # the last one that is on disk
+        self._last = 0  # the number of the last batch passed to the shell
+        self._upto = 0  # the number of the last batch on disk
 
     @property
     def present(self) -> int:
-        """The number of the batch that is being gathered; for `when`."""
+        """The number of the current batch, which is still collecting writes."""
         return self._last + 1
 
     @property
     def pending(self) -> int:
-        """Batches that were asked for and are not on disk."""
+        """The number of batches that were passed to the shell and are not on disk yet."""
         return len(self._batches)
 
     def write(self, write: Write) -> None:
-        """Add a write to the present batch."""
+        """Add a write to the current batch."""
         self._writes.append(write)
 
     def changed(self, one: Journalled) -> None:
-        """Ask this one what is to be written, before the present batch is ended."""
+        """Mark an object as changed, so that its writes are gathered into the current batch."""
         self._changed[one] = None
 
     def gone(self, one: Journalled) -> None:
-        """Do not ask this one any more."""
+        """Cancel the pending `gather` of an object that was deleted."""
         self._changed.pop(one, None)
 
     def has(self, number: int) -> bool:
-        """Tell whether that batch is on disk."""
+        """Return whether the batch with this number is on disk."""
         return number <= self._upto
 
     def then(self, action: Callable[[], None]) -> None:
-        """Call the action when the present batch is on disk."""
+        """Call `action` once the current batch is on disk."""
         self._actions.append(action)
 
     def when(self, number: int, action: Callable[[], None]) -> None:
-        """Call the action when that batch is on disk; at once, if it is already."""
+        """Call `action` once the batch with this number is on disk, or immediately if it already is."""
         if number <= self._upto:
             action()
         elif number == self.present:
@@ -294,7 +297,7 @@ class Journal:
             next(batch for known, batch in self._batches if known == number).actions.append(action)
 
     def take(self) -> Store | None:
-        """End the batch and return it; None if there is nothing in it and no action waits for it."""
+        """Close the current batch and return its Store instruction; None if it has neither writes nor callbacks."""
         if not (self._writes or self._changed or self._actions):
             return None
         batch = _Batch(actions=self._actions)
@@ -309,7 +312,7 @@ class Journal:
         return Store(self._last, tuple(writes))
 
     def stored(self, upto: int) -> list[Journalled]:
-        """Take Stored: call the actions that have waited, in order; return those whose writes are on disk by it."""
+        """Run the callbacks of the batches up to `upto`, in order, and return the objects whose writes are durable."""
         assert self._upto <= upto <= self._last, f"stored up to {upto}, asked for up to {self._last}"
         touched: dict[Journalled, None] = {}
         while self._batches and self._batches[0][0] <= upto:

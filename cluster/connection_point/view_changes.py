@@ -1,11 +1,12 @@
-"""Follows the coordinator through view changes and recoveries.
+"""Applies the coordinator's view changes and recoveries to a connection point.
 
-A view change concerns clients only if access points come or go. Then each client's traffic goes to its new access point
-from Commit on, behind a Switch on every lane there, by which the later hops keep the order.
+A view change affects client traffic only if it adds or removes access points. From Commit on, each client's traffic
+then goes to its new access point. A Switch marker on every lane to an access point lets the later layers preserve the
+order.
 
-Recovery: when a role of another layer has died, everything that was underway there is void. This connection point keeps
-what it has taken from clients until it is acknowledged, and sends it again: first the subscriptions that a new matcher
-lacks and the changes that are not answered, then the publications. What is delivered twice by that is left out.
+When a slice of another layer dies, a recovery discards everything in flight. The connection point keeps client input
+until it is acknowledged, and retransmits it: first the subscriptions that a new matcher lacks and the unconfirmed
+changes, then the publications. The resulting duplicate notifications are filtered out on arrival.
 """
 
 from __future__ import annotations
@@ -29,10 +30,7 @@ from cluster.view.routing import access_point_of
 
 
 class ViewChanges:
-    """Puts views into `Membership`, and has each part do what a new one means to it.
-
-    recovered: the epoch of the last Recover; answers from before it are void.
-    """
+    """Updates `Membership`, and notifies the parts that a new view or a recovery affects."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -40,21 +38,22 @@ class ViewChanges:
         self._table = parts.table
         self._out = parts.out
         self.recovered = 0
+        """The epoch of the last Recover. Acknowledgements from earlier epochs are ignored."""
 
     def install(self, view: View) -> None:
-        """Serve a first view."""
+        """Install the first view."""
         self._membership.view = view
         self._view_changed()
         self._rebind(view)
 
     def prepare(self, view: View) -> None:
-        """Take note of the next view."""
+        """Record the next view, which takes effect on Commit."""
         self._membership.next = view
         self._view_changed()
         self._parts.client_departure.view_change()
 
     def commit(self, epoch: int) -> None:
-        """Serve the next view; if its access points differ, send clients' traffic to the new ones from here on."""
+        """Switch to the prepared view, and reroute client traffic if its access points differ."""
         assert self._membership.view is not None, "a second view before a first"
         former = view = self._membership.view
         if self._membership.next is not None and self._membership.next.epoch == epoch:
@@ -70,7 +69,7 @@ class ViewChanges:
         self._view_changed()
 
     def abort(self, epoch: int) -> None:
-        """Forget the next view."""
+        """Discard the prepared view."""
         self._membership.next = None
         self._view_changed()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
@@ -81,14 +80,14 @@ class ViewChanges:
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.key))
 
     def _view_changed(self) -> None:
-        """Take note that the view, or the next one, has changed."""
+        """Notify the parts that depend on the current or the next view."""
         self._parts.initial_delivery.look_about()
         self._parts.client_departure.see_emptied()
 
     # Recovery ----------------------------------------------------------------------------------------------------
 
     def recover(self, view: View) -> None:
-        """Begin a recovery: forget what was sent to other layers and is not answered."""
+        """Start a recovery: discard the state of all unanswered requests to other layers."""
         parts = self._parts
         self._membership.view, self._membership.next = view, None
         self.recovered = view.epoch
@@ -107,7 +106,7 @@ class ViewChanges:
             self._out.append(Flush())
 
     def rebuild(self, message: Rebuild) -> None:
-        """Send the subscriptions again that new matchers lack; all, if this connection point is new itself."""
+        """Resend the subscriptions that new matchers lack, or all of them if this connection point was restarted."""
         view = self._membership.view
         if view is None or view.epoch != message.epoch:
             return
@@ -118,7 +117,7 @@ class ViewChanges:
         self._parts.changes.rebuild(view, matchers, everything=everything)
 
     def resume(self, epoch: int) -> None:
-        """End a recovery: send again what is not acknowledged, and let clients' traffic pass again."""
+        """End a recovery: retransmit everything unacknowledged, and forward client traffic again."""
         parts = self._parts
         if self._membership.view is None or self._membership.view.epoch != epoch or not self._membership.recovering:
             return

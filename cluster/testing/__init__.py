@@ -1,10 +1,10 @@
-"""A whole cluster in one process, for tests without Ray and without sockets. In reading order:
+"""A whole cluster in one process, for tests without Ray or sockets.
 
-local_cluster    `LocalCluster`, for users' own tests: connect clients, scale
-users            its users, for tests of what they may do
-assembly         the machines of a cluster and the lanes between them, which somebody else drives
-session_disk     stands in for the files in which connection points keep durable sessions
-matched_disk     stands in for the logs of matched output
+local_cluster    `LocalCluster`, for application tests: connect clients, change users, scale
+users            loads the users of a local cluster
+assembly         the cluster's state machines and lanes, driven by `LocalCluster` or the simulator
+session_disk     an in-memory model of a connection point's session store
+matched_disk     an in-memory model of the matched output's logs
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""All machines of a cluster in one process, with queues for lanes. The caller decides when each message is delivered.
+"""All state machines of a cluster in one process, with queues as lanes. The caller schedules each delivery.
 
-`cluster.testing.LocalCluster` delivers everything at once; the simulator one message at a time, in an order of its
-choice.
-A lane here loses nothing: `wire/lane.py` copes with connections that break, and has tests of its own.
+`LocalCluster` delivers every message at once. The simulator delivers one at a time, in an order that it chooses. These
+lanes never lose messages; reconnection is the job of `wire/lane.py`, which has its own tests.
 """
 
 from __future__ import annotations
@@ -67,41 +66,32 @@ from cluster.testing.session_disk import SessionDisk
 from cluster.users.gate import PasswordCheck
 
 ClientOutput = Callable[[Peer, int, bytes | None], None]
-"""Called with a connection point, one of its connections, and bytes for it; None closes it."""
+"""A callback with a connection point, a connection number, and the bytes to send, or None to close it."""
 
 
 class CoordinatorDisk:
-    """Stands in for the coordinator's file."""
+    """An in-memory replacement for the coordinator's file."""
 
     def __init__(self) -> None:
         self._memory: bytes | None = None
         self._entries: dict[int, bytes] = {}
 
     def write(self, persist: Persist) -> None:
-        """Keep it."""
+        """Save the coordinator's state, and the history entry if there is one."""
         self._memory = persist.memory
         if persist.entry is not None:
             self._entries[persist.entry[0]] = persist.entry[1]
 
     def read(self) -> tuple[CoordinatorMemory | None, list[Operation]]:
-        """Return the memory and the history."""
+        """Return the coordinator's saved state and its history of operations."""
         memory = None if self._memory is None else decode_memory(self._memory)
         return memory, [decode_operation(self._entries[number]) for number in sorted(self._entries)]
 
 
 class Assembly:
-    """The machines, by peer, and the lanes between them.
+    """The state machines of a cluster, by peer, and the lanes between them.
 
-    lanes:        (from, to) -> messages on their way, oldest first; a lane that is empty is absent.
-    serving:      the connection points that let clients in.
-    touched:      who was handed something, or asks for another turn, since it was last drained.
-    incarnations: of the roles there are.
-    matched_disk: the logs of matched output.
-    session_disks: what each connection point has on disk, or is to have there after `sync`.
-    wall_us:      tells a new connection point the time of day, microseconds since 1970; 0 for "as ever".
-    checker:      returns the result of a check of a login, at once; no directory is asked.
-    starter, stopper: what Spawn and Stop do; instruct: which of a machine's instructions are followed. Whoever drives
-                      this may put something slower, or less dependable, in their place.
+    A driver can inject latency or faults by replacing the hooks `starter`, `stopper`, `checker` and `instruct`.
     """
 
     def __init__(self, config: Config, client_output: ClientOutput, wall_us: Callable[[], int] = lambda: 0) -> None:
@@ -111,40 +101,48 @@ class Assembly:
         self.matched_disk = MatchedDisk()
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
+        """Returns the wall-clock time for a new connection point in microseconds since 1970; 0 leaves it unset."""
         self.coordinator = Coordinator(config)
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
+        """The messages in flight by (sender, receiver), oldest first. Empty lanes have no entry."""
         self.serving: set[Peer] = set()
+        """The connection points that accept clients."""
         self.touched: set[Peer] = set()
+        """The peers that have received an event or requested another round since their last `drain`."""
         self._again: set[Peer] = set()
         self._flushing: set[Peer] = set()
-        self._answers: deque[Status | Answer] = deque()  # to operators
-        self._linked: dict[tuple[Peer, Peer], int] = {}  # who knows whom as which incarnation
-        self._gone: set[tuple[Peer, Peer]] = set()  # who was told to let go of whom
+        self._answers: deque[Status | Answer] = deque()  # replies to operators
+        self._linked: dict[tuple[Peer, Peer], int] = {}  # (peer, other) -> the incarnation of other that it knows
+        self._gone: set[tuple[Peer, Peer]] = set()  # (peer, other): peer has disconnected from other
         self.starter: Callable[[Peer, int], None] = self.spawn
+        """Performs Spawn instructions."""
         self.stopper: Callable[[Peer, int], None] = self.stop
+        """Performs Stop and Kill instructions."""
         self.checker: Callable[[Any], Any] = lambda check: check.run() if isinstance(check, PasswordCheck) else None
+        """Runs a login check synchronously. The default checks passwords and queries no user directory."""
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
+        """Selects which of a state machine's instructions are performed."""
         self._perform_all(COORDINATOR_PEER, self.coordinator.start())
 
     def feed(self, peer: Peer, event: Event) -> None:
-        """Hand an event to a machine and put what it sends on the lanes."""
+        """Pass an event to a peer's state machine, and perform the resulting instructions."""
         handler = self.coordinator if peer == COORDINATOR_PEER else self.roles.get(peer)
         if handler is None:
-            return  # stopped meanwhile
+            return  # the peer has stopped
         self.touched.add(peer)
         self._perform_all(peer, handler.handle(event))
 
     def deliver(self, sender: Peer, receiver: Peer) -> Message:
-        """Take the oldest message off a lane and hand it over; return it."""
+        """Deliver the oldest message of a lane to its receiver, and return the message."""
         message = self.take(sender, receiver)
         self.feed(receiver, Received(sender, message))
         self.see_flushed(sender)
         return message
 
     def take(self, sender: Peer, receiver: Peer) -> Message:
-        """Take the oldest message off a lane."""
+        """Remove and return the oldest message of a lane, without delivering it."""
         lane = self.lanes[sender, receiver]
         message = lane.popleft()
         if not lane:
@@ -152,28 +150,27 @@ class Assembly:
         return message
 
     def see_flushed(self, sender: Peer) -> None:
-        """Tell a role that waits for it that everything it has sent is delivered, if it is."""
+        """Send Flushed to a peer that has requested Flush, once all its outgoing lanes are empty."""
         if sender in self._flushing and not any(lane[0] == sender for lane in self.lanes):
             self._flushing.discard(sender)
             self.feed(sender, Flushed())
 
     def drain(self, peer: Peer) -> None:
-        """Tell a machine that it has got everything that had arrived."""
+        """End a peer's round by sending it Drained."""
         self._again.discard(peer)
         self.feed(peer, Drained())
         if peer not in self._again:
             self.touched.discard(peer)
 
     def unsynced(self) -> list[Peer]:
-        """Return the connection points and exit points that wait for their disks."""
+        """Return the connection points and exit points that have unsynced writes."""
         waiting = [peer for peer, disk in sorted(self.session_disks.items()) if disk.waiting and peer in self.roles]
         logs = sorted(self.matched_disk.slots.items())
         writers = [Peer(EXIT_POINT, slot) for slot, log in logs if log.wanted > log.synced]
         return [*waiting, *(peer for peer in writers if peer in self.roles)]
 
     def sync(self, peer: Peer, count: int | None = None) -> None:
-        """Have the oldest portions of a connection point on disk, all without a count, and tell it; of an exit point,
-        all of its rows."""
+        """Sync a peer's writes and send it Stored. `count` limits a connection point to its oldest batches."""
         if peer.layer == EXIT_POINT:
             upto = self.matched_disk.slot(peer.slot).sync()
         else:
@@ -182,11 +179,11 @@ class Assembly:
             self.feed(peer, Stored(upto))
 
     def connection_points(self) -> list[Peer]:
-        """Return the connection points, by slot."""
+        """Return the connection points, ordered by slot."""
         return sorted(peer for peer in self.roles if peer.layer == CONNECTION_POINT)
 
     def spawn(self, peer: Peer, incarnation: int) -> None:
-        """Start a role; it joins at once."""
+        """Start a slice and connect it to the coordinator."""
         machine = make_machine(peer, incarnation, self._config)
         address = f"in-process:{peer.slot}" if peer.layer == CONNECTION_POINT else ""
         join = Join(incarnation, "in-process", 0, address, 0)
@@ -194,12 +191,12 @@ class Assembly:
         self.incarnations[peer] = incarnation
         if peer.layer == CONNECTION_POINT:
             disk = self.session_disks.setdefault(peer, SessionDisk())
-            disk.crash()  # whatever an earlier incarnation had not written
+            disk.crash()  # discard the unsynced writes of an earlier incarnation
             restored = JournalRestored(disk.read(), self.wall_us())
             if any(restored.memory):
                 self.feed(peer, restored)
             elif restored.now_us:
-                self.roles[peer].handle(restored)  # there is nothing to do, but to know the time
+                self.roles[peer].handle(restored)  # nothing to restore; this only sets the clock
         if peer.layer == EXIT_POINT and self._config.output.path is not None:
             self.matched_disk.slot(peer.slot).begin()
             self.feed(peer, OutputMarks(self.matched_disk.marks()))
@@ -208,7 +205,7 @@ class Assembly:
         self.feed(peer, LaneUp(COORDINATOR_PEER))
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """End a role; what it has sent and nobody has taken yet is gone, and what was sent to it."""
+        """Stop a slice, and discard all undelivered messages to and from it."""
         if self.incarnations.get(peer) != incarnation:
             return
         del self.roles[peer], self.incarnations[peer]
@@ -220,7 +217,7 @@ class Assembly:
             del self.lanes[lane]
 
     def restart_coordinator(self) -> None:
-        """The coordinator's process dies and comes again with what is on its disk; what was on its lanes is lost."""
+        """Restart the coordinator from its saved state, discarding the messages on its lanes."""
         for lane in [lane for lane in self.lanes if COORDINATOR_PEER in lane]:
             del self.lanes[lane]
         self._answers.clear()
@@ -240,7 +237,7 @@ class Assembly:
             self.perform(peer, instruction)
 
     def perform(self, peer: Peer, instruction: Instruction) -> None:
-        """Do what a machine asks for."""
+        """Perform one instruction of a peer's state machine."""
         match instruction:
             case Send(receiver, message):
                 self._put(peer, receiver, message)
@@ -253,9 +250,9 @@ class Assembly:
                 self._client_output(peer, connection, None)
             case Connect(member):
                 if self.incarnations.get(member.peer) != member.incarnation:
-                    return  # it has died
+                    return  # that incarnation has died
                 if self._linked.get((peer, member.peer)) != member.incarnation:
-                    # What a former incarnation has sent is not taken any more.
+                    # Discard the messages exchanged with an earlier incarnation.
                     self.lanes.pop((peer, member.peer), None)
                     self.lanes.pop((member.peer, peer), None)
                 self._linked[peer, member.peer] = member.incarnation
@@ -266,7 +263,7 @@ class Assembly:
                 self._disconnect(peer, member.peer, member.incarnation)
             case ServeClients():
                 self.serving.add(peer)
-            case Again():  # here nobody waits for a core
+            case Again():
                 self._again.add(peer)
             case Flush():
                 self._flushing.add(peer)
@@ -292,17 +289,17 @@ class Assembly:
             case SealOutput():
                 self.feed(peer, OutputSealed())
             case AdoptOutput():
-                pass  # there is nothing to seal
+                pass  # the in-memory output has no files to seal
             case _:
-                pass  # whoever drives this holds no bytes and no clients back
+                pass  # socket-level flow control is not modelled
 
     def request(self, message: StatusRequest | OperatorRequest) -> Status | Answer | None:
-        """Ask the coordinator as an operator does; None if it has not answered yet, or died before it could."""
+        """Send an operator's request to the coordinator, and return the reply, or None if there is none yet."""
         self.feed(COORDINATOR_PEER, Received(Peer(OPERATOR, 0), message))
         return self.take_answer()
 
     def take_answer(self) -> Status | Answer | None:
-        """Return what the coordinator has answered since the last call; None if it has not."""
+        """Remove and return the coordinator's oldest reply to an operator, or None if there is none."""
         return self._answers.popleft() if self._answers else None
 
     def _put(self, sender: Peer, receiver: Peer, message: Message) -> None:
@@ -316,13 +313,14 @@ class Assembly:
                 assert (sender, receiver) in self._gone, f"{sender} has no lane to {receiver}"
                 return
             if known != self.incarnations.get(receiver):
-                return  # it is no more, which the sender has not been told yet: nobody takes from the lane
+                return  # the receiver has died and the sender does not know yet
         self.lanes.setdefault((sender, receiver), deque()).append(message)
 
     def crash(self, peer: Peer, kept: Callable[[int], int] = lambda count: 0) -> None:
-        """A role's process dies: its lane to the coordinator ends, and what is sent to it is never taken.
+        """Crash a slice: its lane to the coordinator goes down, and messages to it are lost.
 
-        kept: told how many messages of it are on a lane, how many of them still arrive.
+        Args:
+            kept: Given the number of messages that the slice has on a lane, returns how many still arrive.
         """
         underway = {lane: list(messages) for lane, messages in self.lanes.items() if lane[0] == peer}
         self.stop(peer, self.incarnations[peer])

@@ -1,4 +1,4 @@
-"""A whole cluster in one process, for users' own tests: the real machines, without Ray and without sockets.
+"""A whole cluster in one process for application tests: the real state machines, without Ray or sockets.
 
     async with LocalCluster() as cluster:
         async with cluster.connect("lab") as client:
@@ -6,11 +6,11 @@
 
             await cluster.admin.scale(matchers=3)
 
-With `users`, as in `users.yaml`, a test sees what each of them may do. `connect("maria/1", user="maria")` needs no
-password here; one that is given is checked.
+Pass `users`, in the format of `users.yaml`, to test permissions. `connect("maria/1", user="maria")` then needs no
+password, but a password that is given is checked.
 
-What is delivered, in which order and with which acknowledgements is exactly what a cluster does; only speed,
-crashes and distance are missing. Needs the `testing` extra, not Ray.
+Delivery, ordering and acknowledgements are the same as in a real cluster; speed, crashes and network latency are not
+modelled. Requires the `testing` extra.
 """
 
 from __future__ import annotations
@@ -47,14 +47,15 @@ from cluster.users.document import encode
 
 TICK_S = 0.05
 LINGER_S = 2.0
-"""How long an MQTT client may take to close its end of a connection that has ended."""
+"""How long an MQTT client has to close its socket after the broker has ended the connection."""
 
 
 class LocalCluster:
-    """The machines of a cluster on the running loop. config: replaces the layer counts and gives limits.
+    """A cluster that runs on the current event loop. Use it as an async context manager.
 
-    users: a file with users, or what it says as dicts; None lets everybody do everything.
-    admin: scales it, as `cluster.admin` says.
+    Args:
+        config: A full configuration, for example to set limits. It overrides the layer sizes.
+        users: A users file, or its contents as dicts. With None, every client may do everything.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class LocalCluster:
         self._ticker: asyncio.TimerHandle | None = None
         self._closed = False
         self.admin = Admin(self._ask)
+        """The administration API, for example to scale the cluster; see `cluster.admin`."""
 
     async def __aenter__(self) -> LocalCluster:
         self._loop = asyncio.get_running_loop()
@@ -111,13 +113,15 @@ class LocalCluster:
         for transport in list(self._sockets.values()):
             transport.cut()
         await asyncio.sleep(0)
-        # A matcher's index reserves much address space: it goes now, not when the collector comes by.
+        # A matcher's index reserves a lot of address space, so release it now rather than at garbage collection.
         self._assembly.roles.clear()
 
     def connect(self, client_id: str | None = None, *, connection_point: int = 0, **options: Any) -> Client:
-        """Return a client of this cluster, as `cluster.connect` does; options are the same.
+        """Return a client of this cluster. Takes the same options as `cluster.connect`.
 
-        connection_point: which of them, counted from 0; when that one is no more, the client goes to the first.
+        Args:
+            connection_point: The index of the connection point, from 0. If it is removed, the client uses the first
+                one.
         """
         chosen = self._assembly.connection_points()[connection_point]
         certified = str(options.get("user") or "") if not options.get("password") else ""
@@ -132,16 +136,18 @@ class LocalCluster:
         return Client(connectors=[connector], client_id=client_id, resolve=resolve, **options)
 
     async def change_users(self, users: LocalUsers) -> None:
-        """Let other users hold; on return they do, for those that are connected as well."""
+        """Replace the users. On return, the change also applies to clients that are already connected."""
         self._users = local_users(users)
         await self.admin.users(encode(self._users))
         while (await self.admin.users())["waiting"]:
             await asyncio.sleep(0)
 
     async def listen_mqtt(self, port: int = 0, *, connection_point: int = 0) -> int:
-        """Let MQTT clients in at a port of this machine, without TLS; return its number.
+        """Accept MQTT clients on a loopback port, without TLS, and return the port number.
 
-        port: 0 for any that is free. connection_point: whose clients they are, counted from 0.
+        Args:
+            port: The port to listen on; 0 picks a free one.
+            connection_point: The index of the connection point that serves the clients, from 0.
         """
         peer = self._assembly.connection_points()[connection_point]
         server = await self._loop.create_server(lambda: _MqttSocket(self, peer), "127.0.0.1", port)
@@ -150,7 +156,7 @@ class LocalCluster:
         return number
 
     def _resolve(self, address: str, certified: str) -> Connector:
-        """Return what connects to a connection point by its address in this cluster."""
+        """Return a connector for the connection point with this in-process address."""
         peer = Peer(CONNECTION_POINT, int(address.rpartition(":")[2]))
 
         async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
@@ -167,22 +173,26 @@ class LocalCluster:
             raise KittiwakeError("the local cluster is closed")
         answer = self._assembly.request(question)
         if answer is None:
-            self._pump()  # it has asked a role, which answers at once
+            self._pump()  # the coordinator has forwarded the request to a slice
             answer = self._assembly.take_answer()
         assert answer is not None, "a coordinator that cannot crash has not answered"
         self._schedule()
         return answer
 
     def _stop(self, peer: Peer, incarnation: int) -> None:
-        """End a role; the sockets of its clients end with it."""
+        """Stop a slice and close its client connections."""
         self._assembly.stop(peer, incarnation)
         if peer not in self._assembly.roles:
             for key in [key for key in self._sockets if key[0] == peer]:
                 self._loop.call_soon(self._sockets[key].cut)
 
     def _open(self, peer: Peer, protocol: asyncio.Protocol, certified: str = "", speaks: str = "") -> asyncio.Transport:
-        """Connect a client. certified: the user that it is without a password; "" for none. speaks: as in
-        ClientConnected."""
+        """Connect a client to a connection point.
+
+        Args:
+            certified: The user whose certificate the client presents; empty for none.
+            speaks: The protocol, as in ClientConnected.
+        """
         if self._closed:
             raise ConnectionRefusedError("the local cluster is closed")
         if peer not in self._assembly.serving:
@@ -197,13 +207,13 @@ class LocalCluster:
         return transport
 
     def client_wrote(self, transport: _Transport, data: bytes) -> None:
-        """Bytes from a client's end."""
+        """Pass bytes from a client to its connection point."""
         if not self._closed:
             self._assembly.feed(transport.peer, ClientBytes(transport.number, data, time.time_ns() // 1000))
             self._schedule()
 
     def client_left(self, transport: _Transport) -> None:
-        """A client's end has closed."""
+        """Report to the connection point that a client has closed its connection."""
         if self._sockets.pop((transport.peer, transport.number), None) is not None and not self._closed:
             self._assembly.feed(transport.peer, ClientClosed(transport.number))
             self._schedule()
@@ -223,7 +233,7 @@ class LocalCluster:
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        """Deliver until nothing moves; a machine drains when nothing is on its way to it."""
+        """Deliver messages, end rounds and sync disks until the cluster is idle."""
         self._pump_due = False
         if self._closed:
             return
@@ -249,7 +259,7 @@ class LocalCluster:
 
 
 class _Transport(asyncio.Transport):
-    """A client's end of a connection that never was a socket."""
+    """The client's side of an in-process connection."""
 
     def __init__(self, cluster: LocalCluster, peer: Peer, number: int, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -261,12 +271,12 @@ class _Transport(asyncio.Transport):
         self.number = number
 
     def write(self, data: Any) -> None:
-        """Hand the bytes over at once."""
+        """Pass the bytes to the cluster immediately."""
         if not self._closing:
             self._cluster.client_wrote(self, bytes(data))
 
     def arrive(self, data: bytes) -> None:
-        """Give the client bytes in a later turn of the loop, as a socket does."""
+        """Deliver bytes to the client in a later iteration of the event loop, as a socket would."""
         self._loop.call_soon(self._give, data)
 
     def _give(self, data: bytes) -> None:
@@ -274,38 +284,35 @@ class _Transport(asyncio.Transport):
             self._protocol.data_received(data)
 
     def is_closing(self) -> bool:
-        """Tell whether the end is closed."""
         return self._closing
 
     def close(self) -> None:
-        """Close; the other end learns it."""
+        """Close the connection and notify both sides."""
         if not self._closing:
             self._closing = True
             self._cluster.client_left(self)
             self._loop.call_soon(self._protocol.connection_lost, None)
 
     def abort(self) -> None:
-        """As close: nothing waits in a buffer here."""
+        """Close the connection. There is no buffer to discard."""
         self.close()
 
     def cut(self) -> None:
-        """The cluster's end closes."""
+        """Close the connection from the cluster's side."""
         self.close()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """There is nothing to tell."""
         return default
 
     def get_write_buffer_size(self) -> int:
-        """Nothing is ever buffered."""
         return 0
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Nothing is ever buffered."""
+        """Do nothing, because writes are never buffered."""
 
 
 class _MqttSocket(asyncio.Protocol):
-    """The socket of an MQTT client, and the connection in this process to which its bytes go."""
+    """Bridges an MQTT client's TCP socket to an in-process connection."""
 
     def __init__(self, cluster: LocalCluster, peer: Peer) -> None:
         self._cluster = cluster
@@ -313,7 +320,6 @@ class _MqttSocket(asyncio.Protocol):
         self._inner: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Open the connection in this process."""
         assert isinstance(transport, asyncio.Transport), "TCP"
         try:
             self._inner = self._cluster._open(self._peer, _ToSocket(transport), speaks="mqtt")
@@ -321,29 +327,26 @@ class _MqttSocket(asyncio.Protocol):
             transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Pass the client's bytes on."""
         if self._inner is not None:
             self._inner.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Pass the end on."""
         if self._inner is not None:
             self._inner.close()
 
 
 class _ToSocket(asyncio.Protocol):
-    """Writes what the cluster sends to the client's socket."""
+    """Writes the cluster's output to an MQTT client's socket."""
 
     def __init__(self, socket: asyncio.Transport) -> None:
         self._socket = socket
 
     def data_received(self, data: bytes) -> None:
-        """Pass the cluster's bytes on."""
         self._socket.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Pass the end on. A client that is still sending would be reset by a close, and not read why it was ended."""
+        """Half-close first: a full close would reset a client that is still sending before it reads the reason."""
         if not self._socket.is_closing():
-            with contextlib.suppress(OSError):  # it is gone already
+            with contextlib.suppress(OSError):  # the socket is already closed
                 self._socket.write_eof()
             asyncio.get_running_loop().call_later(LINGER_S, self._socket.close)

@@ -1,7 +1,7 @@
-"""Stands in for the exit points' logs of matched output, for clusters in one process.
+"""An in-memory model of the exit points' matched-output logs, for single-process clusters.
 
-Appended rows survive the end of a slice, as a write to a file does. They count as on disk after `sync`, which the
-driver of the cluster calls; then the exit point gets Stored.
+Appended rows survive the death of a slice, like a write to a file. They become durable when the cluster's driver calls
+`sync`, after which the exit point receives Stored.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from cluster.messages.matched import Matched
 
 @dataclass
 class SlotRows:
-    """The log of one slot.
-
-    rows:     the place of each is its offset. durable: how many of them are on disk.
-    names:    client ids by client.
-    appended: the number of the present writer's last append. synced: of the last one that is on disk. wanted: of the
-              last one whose writer waits for that.
-    full:     set it to have appends refused, as if the disk were full.
-    """
+    """The matched-output log of one exit point slot."""
 
     rows: list[MatchedRow] = field(default_factory=list)
+    """A row's index is its offset."""
     names: dict[int, str] = field(default_factory=dict)
+    """Client ids by client key."""
     marks: WrittenMarks = field(default_factory=WrittenMarks)
     appended: int = 0
+    """The number of the current writer's last append."""
     synced: int = 0
+    """The number of the last append that is durable."""
     wanted: int = 0
+    """The number of the last append that requested a sync."""
     full: bool = False
+    """Set this to simulate a full disk."""
     durable: int = 0
+    """The number of rows that are durable."""
 
     def append(self, asked: AppendOutput) -> bool:
-        """Write; tell whether there was room."""
+        """Append rows to the log. Return False if the disk is full."""
         if self.full:
             return False
         self.keep(asked.matched)
@@ -46,41 +46,41 @@ class SlotRows:
         return True
 
     def keep(self, matched: Matched) -> None:
-        """Take the rows of a record."""
+        """Add the rows of a record and advance the publishers' watermarks."""
         self.rows += rows_of(matched)
         self.marks.take(matched)
 
     def sync(self) -> int | None:
-        """Have all on disk; return the number of the last append that is, None if nobody waits for any."""
+        """Make all rows durable. Return the number of the last append, or None if no append requested a sync."""
         self.durable = len(self.rows)
         self.synced, waited = self.appended, self.wanted > self.synced
         return self.synced if waited else None
 
     def begin(self) -> None:
-        """Another incarnation writes from here on."""
+        """Reset the append counters for a new incarnation of the exit point."""
         self.appended = self.synced = self.wanted = 0
         self.durable = len(self.rows)
 
 
 class MatchedDisk:
-    """The logs of all slots."""
+    """The matched-output logs of all exit point slots."""
 
     def __init__(self) -> None:
         self.slots: dict[int, SlotRows] = {}
 
     def slot(self, number: int) -> SlotRows:
-        """Return a slot's log, made if there is none."""
+        """Return a slot's log, creating it if necessary."""
         return self.slots.setdefault(number, SlotRows())
 
     def marks(self) -> WrittenMarks:
-        """Return how far each publisher is written, in any log."""
+        """Return the last written sequence of each publisher, over all logs."""
         marks = WrittenMarks()
         for slot in self.slots.values():
             marks.merge(slot.marks)
         return marks
 
     def all_rows(self) -> Iterable[tuple[int, int, MatchedRow]]:
-        """Yield (slot, offset, row) of all rows."""
+        """Yield (slot, offset, row) for every row."""
         for number, slot in sorted(self.slots.items()):
             for offset, row in enumerate(slot.rows):
                 yield number, offset, row

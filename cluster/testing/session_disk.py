@@ -1,7 +1,7 @@
-"""Stands in for the files in which connection points keep durable sessions, for clusters in one process.
+"""An in-memory model of a connection point's session store, for single-process clusters.
 
-Writes wait until the driver of the cluster calls `sync`. Those that wait when a connection point crashes are lost, as
-writes that have not reached a disk are.
+Writes are queued until the cluster's driver calls `sync`, and queued writes are lost in a crash. The tests of the real
+SQLite store (`actors/storage/session_store.py`) compare it with this model.
 """
 
 from __future__ import annotations
@@ -49,32 +49,33 @@ class _Rows:
 
 
 class SessionDisk:
-    """The file of one slot. dead_letters: lines, in the order in which they came."""
+    """The session store of one connection point slot."""
 
     def __init__(self) -> None:
         self.dead_letters: list[bytes] = []
+        """The lines of the dead-letter file."""
         self._sessions: dict[int, _Rows] = {}
         self._took: dict[tuple[str, int], int] = {}
         self._valid: dict[tuple[str, int, int], SaveValid] = {}
-        self._withdrawals: dict[SaveWithdrawal, None] = {}  # the latest last
+        self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
         self._listening_us = 0
         self._waiting: deque[Store] = deque()
 
     def ask(self, portion: Store) -> None:
-        """Have a portion wait to be written."""
+        """Queue a write batch until `sync`."""
         self._waiting.append(portion)
 
     def asked(self) -> list[Write]:
-        """Return the writes that wait, in order."""
+        """Return the queued writes in order."""
         return [write for portion in self._waiting for write in portion.writes]
 
     @property
     def waiting(self) -> int:
-        """Portions that wait."""
+        """The number of queued batches."""
         return len(self._waiting)
 
     def sync(self, count: int | None = None) -> int | None:
-        """Write the oldest portions, all without a count; return the number up to which all is written, if any was."""
+        """Apply the oldest `count` batches, or all. Return the number of the last one, or None if none was queued."""
         upto = None
         for _ in range(len(self._waiting) if count is None else min(count, len(self._waiting))):
             portion = self._waiting.popleft()
@@ -84,7 +85,7 @@ class SessionDisk:
         return upto
 
     def crash(self) -> None:
-        """The process has died: what waits is lost. The next one removes the folds of closed subscriptions."""
+        """Simulate a restart: lose the queued writes, and delete the rule state of closed subscriptions."""
         self._waiting.clear()
         for rows in self._sessions.values():
             rows.folds = {number: keys for number, keys in rows.folds.items() if number in rows.subscriptions}
@@ -144,7 +145,7 @@ class SessionDisk:
                 del self._sessions[session]
 
     def read(self) -> Recovered:
-        """Return all that is there."""
+        """Return the synced contents of the store."""
         sessions = [
             SavedSession(
                 session,

@@ -1,4 +1,4 @@
-"""The users of a local cluster: from a file, or from what such a file says."""
+"""Loads the users of a local cluster from a users file or from equivalent dicts."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ import yaml
 from cluster.users.document import UsersDocument, users_from
 
 LocalUsers = str | Path | Mapping[str, Any]
-"""The path of a file with users, or its content as dicts."""
+"""The path of a users file, or its contents as nested dicts."""
 
 
 def local_users(users: LocalUsers) -> UsersDocument:
-    """Return the users, each with a certificate, by which a test logs in as any of them. Raises ConfigError.
+    """Load the users, and give each a certificate name so that a test can log in without a password.
 
-    Others may read the file: a test's users have no secrets to keep.
+    The file's permissions are not checked, because test users have no real secrets.
+
+    Raises:
+        ConfigError: The users document is invalid.
     """
     if isinstance(users, Mapping):
         named = {name: {"certificate": _certificate(name), **user} for name, user in users.get("users", {}).items()}

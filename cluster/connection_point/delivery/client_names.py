@@ -1,7 +1,7 @@
-"""Tells exit points the clients' ids, which they write to the matched output; otherwise they know clients by number.
+"""Sends client ids to the exit points, which otherwise know clients only by key, for use in the matched output.
 
-An exit point gets a client's id when the client opens its first subscription, before anything can match that. It gets
-all ids again when the lane to it comes up, as it may be a new process.
+An id is sent when the client opens its first subscription, before any publication can match. All ids are sent again
+when the lane to an exit point comes up, because the exit point may have restarted.
 """
 
 from __future__ import annotations
@@ -11,11 +11,10 @@ from collections.abc import Iterable
 from cluster.messages import EXIT_POINT, Instruction, NameClients, Peer, Send
 
 NAMES_PER_MESSAGE = 1000
-"""Names in one message."""
 
 
 class ClientNames:
-    """The ids of clients with subscriptions. wanted: whether there is a matched output."""
+    """The ids of the clients that have subscribed. `wanted` is False, and nothing is sent, without a matched output."""
 
     def __init__(self, wanted: bool) -> None:
         self._wanted = wanted
@@ -25,28 +24,28 @@ class ClientNames:
         self._ended: list[int] = []
 
     def name(self, client: int, client_id: str) -> None:
-        """Take note that a client has a subscription."""
+        """Register the id of a client that opens a subscription."""
         if self._wanted and client not in self._names:
             self._names[client] = client_id
             self._new.append((client, client_id))
 
     def end(self, client: int) -> None:
-        """Take note that a client has gone; something that matched it may still be on its way."""
+        """Unregister a client whose session has ended. Its last matches may still be in flight."""
         if self._names.pop(client, None) is not None:
             self._ended.append(client)
 
     def lane_up(self, peer: Peer, out: list[Instruction]) -> None:
-        """Send all ids to an exit point whose lane has come up."""
+        """Send all client ids to an exit point whose lane has come up."""
         if self._wanted and peer.layer == EXIT_POINT:
             self._exit_points.add(peer)
             self._send([peer], list(self._names.items()), [], out)
 
     def lane_down(self, peer: Peer) -> None:
-        """Send nothing to an exit point until its lane is up again."""
+        """Stop sending to an exit point until its lane is up again."""
         self._exit_points.discard(peer)
 
     def flush(self, out: list[Instruction]) -> None:
-        """Send all exit points the ids that are new or have ended."""
+        """Send the ids that were registered or unregistered since the last call to all exit points."""
         if self._new or self._ended:
             self._send(sorted(self._exit_points), self._new, self._ended, out)
             self._new, self._ended = [], []

@@ -1,12 +1,12 @@
-"""Keeps out of a client's queue what the client may not receive any more, after its user's permission has changed.
+"""Enforces a user's changed receive permission on notifications that were matched under the old one.
 
-The matchers join the permission to every subscription. When the permission changes, each subscription gets a new normal
-form; until the matchers have them all, they find what the client may not receive any more. It may also be in the queue
-already, or on its way. So everything is decoded and tested that was taken in before that moment, which costs some
-microseconds each; what is taken in later passes untested.
+The permission is part of every subscription's normal form. After a change, the matchers keep matching forbidden
+publications until they have all the new normal forms, and more such notifications may be queued or in flight. The guard
+therefore decodes and tests every publication that was accepted before the matchers confirmed the change, at a few
+microseconds each. Later publications pass untested.
 
-The time of a publication is that of the connection point that took it in, and its clock may be another one: CLOCKS_US
-are added. What a client has been sent is not recalled.
+A publication's timestamp comes from the connection point that accepted it, so the cutoff includes CLOCKS_US for clock
+skew. Notifications that were already sent to the client are not recalled.
 """
 
 from __future__ import annotations
@@ -25,34 +25,30 @@ from cluster.users.permission import Permission
 from cluster.wire import columns
 
 CLOCKS_US = 60_000_000
-"""How far the clocks of connection points may be apart."""
+"""The maximum clock skew assumed between connection points, in microseconds."""
 ALWAYS: Final = 1 << 63
 
 
 @lru_cache(maxsize=1024)
 def fingerprint(receives: str) -> bytes:
-    """Return a short name for `Permission.receives`, which is the same in every process."""
+    """Return a short hash of `Permission.receives` that is the same in every process."""
     return blake2b(receives.encode(), digest_size=8).digest()
 
 
 @dataclass(slots=True, eq=False)
 class Guard:
-    """The guard of one session.
-
-    permission: what the client may receive.
-    until_us:   what was taken in up to this moment is tested, microseconds since 1970.
-    unanswered: how many new normal forms the matchers have not confirmed.
-    stays:      everything is tested for as long as the session has this permission, as a subscription and the
-                permission together would be too large for the matchers.
-    """
+    """Filters one session's notifications by its current receive permission."""
 
     permission: Permission
     until_us: int = ALWAYS
+    """Publications accepted up to this time are tested. Microseconds since 1970."""
     unanswered: int = 0
+    """The number of new normal forms that the matchers have not confirmed."""
     stays: bool = False
+    """Whether the guard is permanent, because filter and permission together are too large for the matchers."""
 
     def admits(self, taken_us: int, payload: bytes) -> bool:
-        """Tell whether the client may receive a publication. taken_us: when it was taken in."""
+        """Return whether the client may receive a publication that was accepted at `taken_us`."""
         return taken_us > self.until_us or self.permission.admits(payload)
 
     def admitted(self, chunk: Chunk) -> Chunk:
@@ -62,7 +58,7 @@ class Guard:
             return chunk
         payloads = columns.cut(chunk.payload, columns.unpack(columns.UINT32, chunk.lengths))
         of_run = columns.unpack(columns.UINT32, chunk.run)
-        # That a rule has ended says nothing of any publication, and is not said again.
+        # The notice that a rule has ended reveals no publication and is sent only once, so it always passes.
         ends = {place for place, one in enumerate(chunk.facts) if one.what == "ended"}
         kept = [
             place
@@ -72,6 +68,8 @@ class Guard:
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
     def admitted_valid(self, publications: Iterable[ValidPublication]) -> list[ValidPublication]:
-        """Return the valid publications that the client may receive, whenever they were taken in: the question for them
-        may be older than the permission."""
+        """Return the valid publications that the client may receive.
+
+        All are tested regardless of their timestamp, because the query that found them may predate the permission.
+        """
         return [one for one in publications if self.permission.admits(one.payload)]

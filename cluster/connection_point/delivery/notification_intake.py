@@ -31,7 +31,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Watermarks
 
 LONG_RUN = 32
-"""From this average length on, duplicates are found run by run and not publication by publication."""
+"""The average run length from which it is faster to detect duplicates per run than per publication."""
 
 _without_token = itemgetter(0, 1, 2)
 

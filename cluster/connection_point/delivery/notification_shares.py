@@ -1,7 +1,7 @@
-"""Splits a Deliver into each session's notifications.
+"""Splits a Deliver message into one chunk of notifications per session.
 
-A Deliver holds each publication once, and a session's chunk needs its own copy. Sessions with many notifications each
-are served with numpy, for all of them at once. Most messages are small, and use plain Python.
+A Deliver message contains each publication once, but each session's chunk needs its own copy. Large messages are split
+with numpy, for all sessions at once. Most messages are small and are split in plain Python.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, starts, u
 
 MANY = 128
 MANY_EACH = 4
-"""numpy is faster from MANY notifications on, if a session has at least MANY_EACH on average."""
+"""numpy is used for messages with at least MANY notifications and an average of MANY_EACH per session."""
 _FIRST_RUN = bytes(4)
 
 Names = list[tuple[str, int, int]]
 SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
-"""A session's number and its notifications, with the indexes of their runs and publications in the message."""
+"""A session number, its chunk, and the indexes in the message of the chunk's runs and publications."""
 
 
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
-    """Return each session's share, in the message's order. `names` are the message's runs without their tokens."""
+    """Yield each session's share of the message, in order. `names` are the message's runs without their tokens."""
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
     if notifications == sessions * (len(message.run) // 4):
         return _whole(message, names)
@@ -35,7 +35,7 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
 
 
 def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
-    """Every session gets every publication, so the publications' columns stay as they are."""
+    """Split a message in which every session matches every publication, reusing the message's columns."""
     size = len(message.run)
     used, chosen = list(range(len(names))), range(size // 4)
     if len(message.sessions) == 4:
@@ -66,7 +66,7 @@ def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
         chosen = publication[begin:end]
         hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
         if count == 1:
-            # Most shares: as below, without lists of one.
+            # Most shares have one notification. This is the general case below without building lists.
             place = chosen[0]
             used = [run_of[place]]
             sequence, length = message.sequence[8 * place : 8 * place + 8], message.lengths[4 * place : 4 * place + 4]
@@ -75,7 +75,7 @@ def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
             runs = [run_of[place] for place in chosen]
             used = [0]
             if len(names) > 1:
-                # A share names its own runs alone, counted from 0; they come in order.
+                # A chunk lists only its own runs, renumbered from 0 in their original order.
                 used = sorted(set(runs))
                 own = {run: place for place, run in enumerate(used)}
                 runs = [own[run] for run in runs]
@@ -102,7 +102,7 @@ def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
     if len(names) == 1:
         run, used, run_bounds = bytes(len(lengths)), [0] * len(counts), list(range(len(bounds)))
     else:
-        # A share names its own runs alone, counted from 0; they come in order.
+        # A chunk lists only its own runs, renumbered from 0 in their original order.
         run_of = u32(message.run).take(publication)
         is_new = np.empty(len(run_of), np.bool_)
         is_new[1:] = run_of[1:] != run_of[:-1]

@@ -1,11 +1,10 @@
-"""Writes notifications from the clients' queues to their sockets, as far as each client has credit.
+"""Sends queued notifications to the clients, within each client's credit.
 
-What happens to the rest if a client does not keep up is decided by its queue: `queue/outbox.py`, or `durable/` for a
-durable session.
+The session's queue decides what happens when a client falls behind: see `queue/outbox.py` and `durable/`.
 
-Notifications that are dropped are counted at once, and the client is told of them in groups: DROP_REPORT_MS after
-last told, before the next notifications, and before its connection ends or a change of its subscriptions is answered.
-One frame for each would cost as much as the notification.
+Drops are counted at once but reported to the client in batches, because a frame per drop would cost as much as the
+notification. A report is sent DROP_REPORT_MS after the previous one, or earlier if it must precede further
+notifications, the answer to a subscription change, or the end of the connection.
 """
 
 from __future__ import annotations
@@ -26,14 +25,11 @@ from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100
-"""A client is told this often of what it loses, at the most, while nothing else is written to it."""
+"""The minimum interval between drop reports to a client that is sent nothing else."""
 
 
 class NotificationWriter:
-    """Writes to the sessions for which something has come in a round.
-
-    _unreported: by number, the sessions whose clients are still to be told of drops.
-    """
+    """Flushes the queues of the sessions that were touched in a round."""
 
     def __init__(
         self,
@@ -61,9 +57,10 @@ class NotificationWriter:
         self._tokens = tokens
         self._initial_delivery = initial_delivery
         self._unreported: dict[int, Session] = {}
+        """The sessions, by number, whose drop report is being delayed."""
 
     def tick(self) -> None:
-        """Have the next `flush` tell clients of drops that were kept back for long enough."""
+        """Mark the sessions whose delayed drop report is due, so that the next `flush` sends it."""
         for number, session in list(self._unreported.items()):
             if self._table.sessions.get(number) is not session:
                 del self._unreported[number]
@@ -75,18 +72,18 @@ class NotificationWriter:
         return session.drops_reported_ms is None or self._clock.now_ms - session.drops_reported_ms >= DROP_REPORT_MS
 
     def has_more(self) -> bool:
-        """Tell whether notifications wait in a session that was touched since the last `flush`."""
+        """Return whether any session that was touched since the last `flush` has queued notifications."""
         return any(session.queue.queued for session in self._table.touched.values())
 
     def flush(self) -> None:
-        """Write what there is for the sessions that were touched in this round."""
+        """Send the pending notifications and drop reports of every session that was touched in this round."""
         if not self._table.touched:
             return
         touched, self._table.touched = self._table.touched, {}
         for number, session in touched.items():
             subscriptions = session.subscriptions
             if subscriptions.closed_now:
-                # Once a round and not once a close: a client may close thousands.
+                # Purge the queue once per round rather than per subscription: a client may close thousands.
                 subscriptions.closed_now = False
                 session.queue.keep(subscriptions.live)
             if session.durable is not None:
@@ -116,7 +113,7 @@ class NotificationWriter:
                 self._connections.refuse(self._table.connections[session.connection], bye)
 
     def _settle(self, number: int, session: Session) -> None:
-        """Apply the policies to what could not be written; count what was dropped, and tell the client in time."""
+        """Apply the overflow policies to unsent notifications, count the drops, and send or schedule a report."""
         count_drops(self._counters, session.outbox.settle())
         if session.outbox.drops:
             if self._is_due(session):

@@ -1,7 +1,8 @@
-"""Shared subscriptions at the connection point: which group a subscription is in, and doubles after a recovery.
+"""Group membership of shared subscriptions, and their deduplication after a recovery.
 
-A subscription joins a group by its policy, `shared(NAME)`, so the group is stored and moved with a durable session. Its
-queue is treated as with drop_oldest. The exit point chooses among the members (`exit_point/shared_groups.py`).
+A subscription joins a group through its policy, `shared(NAME)`, so the membership is stored and migrated with a durable
+session. Its queue uses the drop_oldest policy. The exit point chooses which member receives a publication
+(`exit_point/shared_groups.py`).
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from cluster.wire.frames import SHARED_POLICY
 from cluster.wire.results import NAME_ATTRIBUTE
 
 REMEMBERED = 50_000
-"""Notifications of shared subscriptions that are recognised if they come again; about 250 bytes each."""
+"""How many recent notifications of shared subscriptions are tracked for deduplication, at about 250 bytes each."""
 NAME_LENGTH = 1024
-"""The longest name of a group that is kept in a stored policy."""
+"""The maximum length of a group name that is included in the stored policy."""
 
 
 def split_policy(asked: str, role: str) -> tuple[str, str]:
-    """Return the policy of a subscription's queue, and the policy that is stored with the subscription.
+    """Return the queue policy and the policy to store for a subscription that requests the policy `asked`.
 
-    The role is part of a group's name. Otherwise any user could join a group and take its publications away.
-    The stored policy is `shared(DIGEST) NAME`: the digest of role and name, and the name for `follow_role`.
+    The user's role is part of a group's identity; otherwise any user could join a group and steal its publications. The
+    stored policy is `shared(DIGEST) NAME`: a digest of role and name, followed by the name for `follow_role`.
     """
     if not asked.startswith(SHARED_POLICY):
         return asked, asked
@@ -39,9 +40,10 @@ def split_policy(asked: str, role: str) -> tuple[str, str]:
 
 
 def follow_role(session: Session, number: int) -> None:
-    """Store an open shared subscription under the group of its user's present role; the matchers are not told.
+    """Move an open shared subscription to the group of its user's current role, without notifying the matchers.
 
-    A policy has no name if that is too long, or an earlier release has stored it. A kept session has it in its filter.
+    The stored policy lacks the group name if the name is too long or an earlier release stored it. A persistent MQTT
+    session then still has the name in its filter text.
     """
     asked, held = session.subscriptions.asked, session.subscription_texts[number]
     name = held.policy.partition(" ")[2] or carried_text(held.filter)
@@ -55,7 +57,7 @@ def follow_role(session: Session, number: int) -> None:
 
 
 def group_member(session: Session, number: int) -> GroupMember | None:
-    """Return what the matchers are told of an open subscription's group; None if it is not shared."""
+    """Return a subscription's group membership for the matchers, or None if the subscription is not shared."""
     held = session.subscription_texts.get(number)
     if held is None or not held.policy.startswith(SHARED_POLICY):
         return None
@@ -75,17 +77,17 @@ def _digest(text: str) -> int:
 
 
 class GroupDeliveries:
-    """The publications that each group has lately been given at this connection point.
+    """The publications that each group has recently received at this connection point.
 
-    For other subscriptions a publication is a double if it has come to this connection point before. A group may not
-    have had it then: it went to a member at another connection point, which has crashed since.
+    For an ordinary subscription, a publication is a duplicate if this connection point has seen it before. That test is
+    not enough for a group: the first copy may have gone to a member at another connection point that has since crashed.
     """
 
     def __init__(self) -> None:
         self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
 
     def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
-        """Return the notifications that are new. came_before: for each, whether its publication has been here."""
+        """Remove duplicates from the chunk. `came_before` flags the publications seen here before."""
         numbers = iter(unpack(UINT32, chunk.numbers))
         runs, sequences = unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence)
         kept = []

@@ -1,39 +1,38 @@
-"""A durable session: its subscriptions, and the notifications that its client has not acknowledged, outlive its
-connections and any one crash.
+"""Durable sessions, whose subscriptions and unacknowledged notifications survive disconnections and any one crash.
 
-The session belongs to one connection point, its home, and is in the file of that slot, where a later incarnation finds
-it. Three words are used throughout:
+A session belongs to one connection point, its *home*, and is stored in the file of that slot. Terms:
 
-    position   the number of a notification in the session: dense from 1 on, and never changed
-    unsettled  not acknowledged by the client. Such a notification is kept, in memory and on disk, and is delivered
-               again on the next connection. All others are settled, for whatever reason
-    underway   sent on the present connection and unsettled; limited by the client's window, and in bytes
+    position     a notification's sequence number in the session; it starts at 1 and never changes
+    unsettled    not yet acknowledged or removed; kept in memory and on disk, and sent again on the next connection
+    in flight    unsettled and sent on the current connection; limited by the client's window and in bytes
 
-The promises follow from what has to be on disk first:
+The guarantees follow from the order of disk writes:
 
-    before its run is Delivered, and before it is sent       the notification itself
-    before anything is sent on a connection                  that the client is connected, and its window
-    before another notification takes a place in the window  that the one which had it is settled
+    before this happens                                this is on disk
+    a notification is sent, or its run is Delivered    the notification
+    anything is sent on a connection                   that the client is connected, and its window size
+    a slot of the window is reused                     that the notification which occupied it is settled
 
-So after a crash of the connection point everything is there that was Delivered. At most a window of notifications may
-have been sent without the disk saying so. These are the first unsettled ones, as notifications are sent in order and
-refused ones go first. They are flagged when they are sent again. So nothing comes twice without the flag, and no more
-than a window comes twice.
+So every notification whose run was Delivered survives a crash of the connection point. At most one window of
+notifications was sent without a record on disk. These are the first unsettled ones, because notifications are sent in
+order, with refused ones first. They are flagged as redelivered after the restart. A client therefore never receives a
+duplicate without the flag, and receives at most one window of duplicates.
 
-In reading order; each file uses only those above it:
+Each file uses only those above it:
 
-    entries              a notification: in the queue, on disk, and as the client gets it
-    queue                the notifications that are not settled, and which positions are
-    places               positions kept free for what a new subscription is given as valid
-    delivery_progress    the connection: what is sent next, what is underway, how often each was delivered
-    losses               what was removed, until the client is told
-    settlement           acknowledgements, the quota, subscriptions that are closed
-    shelf                what waits for subscriptions that nobody reads
-    unread               how it gets there, and back when they are read again
-    marks                what a session that has moved was offered before
-    state                all that but the notifications, in one piece for the disk
-    session              the session as others use it; it puts the parts together
-    resident_sessions    all durable sessions of one connection point
+    entries              a notification's representation in the queue, on disk and in a frame
+    queue                the unsettled notifications, and the settled positions
+    places               positions reserved for a new subscription's valid publications
+    delivery_progress    the send order, the notifications in flight, and delivery counts
+    losses               removed notifications that the client has not been notified of
+    settlement           acknowledgements, dead letters, the quota and closed subscriptions
+    shelf                the notifications of subscriptions that the client has set aside
+    unread               moves notifications between the queue and the shelf
+    marks                deduplication for a session that has moved to another home
+    state                the serialised session state
+    session              `DurableSession`, the facade over the files above
+    resident_sessions    the durable sessions of one connection point
+    durable_sessions     their lifecycle: create, restore, attach, detach, end
 """
 
 from __future__ import annotations

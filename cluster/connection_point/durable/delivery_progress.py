@@ -1,10 +1,10 @@
-"""What a durable session sends next on its connection, what is underway, and how often each notification was delivered.
+"""Tracks a durable session's send order, its notifications in flight, and their delivery counts.
 
-Notifications are sent in the order of their positions, but refused ones first. When a notification is settled or
-refused, its place in the client's window is free again as soon as that is on disk; `Freed` is what waits for the disk.
+Notifications are sent in position order, except that refused ones go first. A settled or refused notification frees its
+slot in the client's window only once that change is on disk; `Freed` carries the change until then.
 
-A notification that is refused repeatedly is retried after a delay that doubles. It keeps its place in the window
-meanwhile, so a client that refuses everything slows publishers down like one that reads nothing.
+A notification that is refused repeatedly is retried with exponential backoff. It keeps its window slot meanwhile, so a
+client that refuses everything applies the same backpressure as one that does not read.
 """
 
 from __future__ import annotations
@@ -19,62 +19,60 @@ from cluster.connection_point.durable.entries import NotifyBatch, OwedNotificati
 from cluster.connection_point.durable.queue import UnsettledQueue
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000
-"""The delay after the second refusal of a notification, and the longest one. 20 deliveries then take 10 minutes."""
+"""The retry delay after a notification's second refusal, and the maximum. 20 deliveries take 10 minutes."""
 
 
 class Freed(NamedTuple):
-    """What changes for a connection when the present portion is on disk.
-
-    places, size: places of the window, and bytes, that are free again.
-    refused:      positions that may be sent again. opens: anything may be sent, as the connection itself is on disk.
-    """
+    """The changes to a connection's window that take effect once a journal batch is on disk."""
 
     connection: int
     places: int
+    """The number of window slots that become free."""
     size: int
+    """The in-flight bytes that become free."""
     refused: list[int]
+    """The positions that may be sent again."""
     opens: bool
+    """Whether the batch records the connection itself, so that sending can start."""
 
 
 class DeliveryProgress:
-    """The deliveries of one session, whose queue this is. frame_bytes: the limit of a Notify frame.
-
-    window:        how much the client takes at once; 0 without a connection.
-    is_open:       the connection is on disk, so that notifications may be sent.
-    sent:          the highest position ever sent.
-    ready:         positions to be sent, in this order; settled ones are passed over.
-    flight:        position -> bytes, of what is underway.
-    delayed:       position -> time of the retry in ms, for those in `flight` that were refused.
-    deliveries:    position -> how often the client's program has seen it; 0 if it may only have reached the client.
-                   These are flagged when they are sent again. counted: that is still to be written.
-    _connection:   the number of the connection, so that what a former one has freed is ignored.
-    _used:         places of the window that are taken: by what is underway, and by what is settled but not yet on disk;
-                   _used_bytes: their bytes.
-    _freed, _freed_bytes, _refused, _opens: the next `Freed`.
-    """
+    """The delivery state of one durable session. `frame_bytes` is the maximum size of a Notify frame."""
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
         self._queue = queue
         self._config = config
         self._flow = flow
-        # A frame must fit with its runs' names; half the limit leaves room for the worst of them.
+        # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self.window = 0
+        """The client's receive window; 0 without a connection."""
         self.is_open = False
+        """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
+        """The highest position ever sent."""
         self.ready: deque[int] = deque()
+        """The positions to send, in order. Settled ones are skipped."""
         self.flight: dict[int, int] = {}
+        """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = {}
+        """The retry time in ms of each refused notification in `flight`, by position."""
         self.deliveries: dict[int, int] = {}
+        """How often the application has seen each position; 0 if it may only have reached the client library.
+
+        These positions are flagged as redelivered when they are sent again.
+        """
         self.counted = False
+        """Whether `deliveries` has changed since it was last written to disk."""
         self._connection = 0
-        self._used = self._used_bytes = 0
-        self._freed = self._freed_bytes = 0
+        """Counts connections, so that a `Freed` of an earlier connection is ignored."""
+        self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
+        self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
         self._refused: list[int] = []
         self._opens = False
 
     def attach(self, window: int) -> None:
-        """Begin a connection, on which everything unsettled is to be sent."""
+        """Start a connection, on which all unsettled notifications will be sent."""
         self.window = window
         self._connection += 1
         self.is_open = False
@@ -82,7 +80,7 @@ class DeliveryProgress:
         self.ready = deque(self._queue.entries)
 
     def detach(self) -> list[int]:
-        """End the connection; return what was underway."""
+        """End the connection, and return the positions that were in flight."""
         self.window = 0
         self._connection += 1
         self.is_open = self._opens = False
@@ -94,27 +92,29 @@ class DeliveryProgress:
         self.ready.clear()
         return in_flight
 
-    # What goes ---------------------------------------------------------------------------------------------------
+    # Sending ----------------------------------------------------------------------------------------------------------
 
     @property
     def has_credit(self) -> bool:
-        """Whether the client may be sent more."""
+        """Whether the window and the byte limit allow another notification."""
         return self._used < self.window and (not self.flight or self._used_bytes < self._flow.flight_bytes)
 
     def next(self) -> OwedNotification | None:
-        """Return the notification that is sent next; None if none waits."""
+        """Return the next notification to send, or None if there is none."""
         while self.ready and self.ready[0] not in self._queue.entries:
             self.ready.popleft()
         return self._queue.entries[self.ready[0]] if self.ready else None
 
     def insert(self, positions: Iterable[int]) -> None:
-        """Add positions to those that wait to be sent, in order."""
+        """Merge positions into the send order."""
         self.ready = deque(sorted([*self.ready, *positions]))
 
     def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
-        """Return what may be sent now, nothing beyond `end`, as portions that fit one frame each; it is underway.
+        """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 
-        withheld: gets what the guard does not admit.
+        Args:
+            end: The last position that may be sent.
+            withheld: Receives the notifications that the guard rejects.
         """
         out: list[NotifyBatch] = []
         entries: list[OwedNotification] = []
@@ -155,10 +155,10 @@ class DeliveryProgress:
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
         return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
 
-    # What comes back ---------------------------------------------------------------------------------------------
+    # Acknowledgements and retries -------------------------------------------------------------------------------------
 
     def had(self, position: int) -> bool:
-        """Tell whether the client may have had this notification."""
+        """Return whether the client may already have received this notification."""
         return position in self.flight or position in self.deliveries
 
     def flag(self, position: int) -> None:
@@ -168,7 +168,7 @@ class DeliveryProgress:
         self.counted = True
 
     def count(self, position: int) -> None:
-        """Record that the client's program has seen a notification once more."""
+        """Count one more delivery of a notification to the application."""
         self.flag(position)
         self.deliveries[position] += 1
 
@@ -193,7 +193,7 @@ class DeliveryProgress:
         self._refused.append(position)
 
     def settled(self, position: int) -> None:
-        """Forget a notification that is settled; if it was underway, its place is free when that is on disk."""
+        """Stop tracking a settled notification. Its window slot becomes free once the settlement is on disk."""
         self.deliveries.pop(position, None)
         if position in self.flight:
             self._free(position)
@@ -203,10 +203,10 @@ class DeliveryProgress:
         self._freed += 1
         self._freed_bytes += self.flight.pop(position)
 
-    # On disk -----------------------------------------------------------------------------------------------------
+    # Persistence ------------------------------------------------------------------------------------------------------
 
     def gather(self) -> Freed:
-        """Return what changes when everything that has happened so far is on disk."""
+        """Return and reset the changes that take effect once the current journal batch is on disk."""
         freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens)
         self._freed = self._freed_bytes = 0
         self._refused = []
@@ -214,7 +214,7 @@ class DeliveryProgress:
         return freed
 
     def on_disk(self, freed: Freed) -> None:
-        """Take note that everything up to that `gather` is on disk."""
+        """Apply the changes that `gather` returned, now that their batch is on disk."""
         if freed.connection != self._connection:
             return
         self._used -= freed.places
@@ -223,7 +223,7 @@ class DeliveryProgress:
         self.ready.extendleft(sorted(freed.refused, reverse=True))
 
     def check(self) -> None:
-        """Assert what holds of it and the queue; for tests."""
+        """Assert that the delivery state is consistent with the queue; for tests."""
         queue = self._queue
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)
@@ -234,8 +234,11 @@ class DeliveryProgress:
 
 
 def _admits(guard: Guard, entry: OwedNotification) -> bool:
-    """Tell whether the client may receive a notification. What a rule has told follows from many readings, which cannot
-    be tested any more: it passes if the user may receive the same as then."""
+    """Return whether the client may receive a notification.
+
+    A rule's result derives from many readings that can no longer be tested. It passes if the user's permission is
+    unchanged since the rule emitted it, or if the publication that it carries is permitted.
+    """
     if entry.facts is None:
         return guard.admits(entry.run[2], entry.payload)
     if entry.told_under == fingerprint(guard.permission.receives) or entry.facts.what in ("restarted", "ended"):

@@ -1,11 +1,10 @@
-"""Begins durable sessions, connects them to their clients and ends them.
+"""The lifecycle of durable sessions: creating, restoring, attaching, detaching and ending them.
 
-A durable session (`durable/`) outlives its connections and this incarnation, as everything that it is owed is on disk.
-What relies on that is said only when it is there: that a publication is delivered, that a subscription is in force, and
-Welcome.
+A durable session survives disconnections and restarts because its state is on disk. Messages that depend on that state
+are sent only once it is written: Delivered for a publication, Done for a subscription, and Welcome.
 
-The session has one client key for all its notifications. Each connection publishes under a further key of its own, so
-that an acknowledgement for an earlier connection is not taken for one of the present connection.
+A session receives all notifications under one client key. Each connection publishes under a separate key, so that an
+acknowledgement for an earlier connection is not mistaken for one of the current connection.
 """
 
 from __future__ import annotations
@@ -47,8 +46,7 @@ from cluster.wire.sequences import Watermarks
 
 
 class DurableSessions:
-    """All that happens to durable sessions but deliveries. _unregistered: restored sessions, whose subscriptions the
-    matchers may not know. _retrying: by number, sessions in which refused notifications may wait for their retry."""
+    """Manages the lifecycle of durable sessions, and handles their Settle and SetAside frames."""
 
     def __init__(
         self,
@@ -85,10 +83,12 @@ class DurableSessions:
         self._client_departure = client_departure
         self._validity = validity
         self._unregistered: list[Session] = []
+        """Restored sessions whose subscriptions have not been sent to the matchers yet."""
         self._retrying: dict[int, DurableSession] = {}
+        """The sessions, by number, that may have refused notifications waiting for a retry."""
 
     def restore(self, recovered: Recovered) -> None:
-        """Take over the sessions that an earlier incarnation of this slot has left on disk."""
+        """Restore the sessions that an earlier incarnation of this slot saved to disk."""
         for publisher, instance, sequence in recovered.took:
             self._watermarks.raise_to((publisher, instance), sequence)
         for durable in self._resident_sessions.restore(recovered):
@@ -101,7 +101,7 @@ class DurableSessions:
             self._unregistered.append(session)
 
     def detached(self, durable: DurableSession, access_point: Peer) -> Session:
-        """Return a session without a connection."""
+        """Create and register the `Session` of a durable session that has no connection."""
         session = self._table.sessions[durable.number] = Session(
             None,
             durable.client_id,
@@ -113,18 +113,18 @@ class DurableSessions:
         session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
         session.context_filters = ContextFilters.restored(durable.context, durable.context_valid, texts)
-        # Matches of a subscription that was closed earlier may still come, and it may have had any number.
+        # Matches for a subscription that was closed earlier may still arrive, and it could have had any number.
         session.subscriptions.live = columns.mask_with(session.subscriptions.live, SUBSCRIPTION_MASK)
         session.subscriptions.live[list(durable.subscriptions)] = True
         session.subscriptions.closed_any = True
         return session
 
     def awaits(self, session: Session) -> bool:
-        """Tell whether a restored session's subscriptions are still to be told to the matchers."""
+        """Return whether a restored session's subscriptions still have to be sent to the matchers."""
         return any(one is session for one in self._unregistered)
 
     def register(self) -> None:
-        """Send the restored subscriptions to the matchers, unless a recovery has done so; clients are let in next."""
+        """Send the restored subscriptions to the matchers, unless a recovery has. Called before accepting clients."""
         unregistered, self._unregistered = self._unregistered, []
         for session in unregistered:
             for held in list(session.subscriptions.held.values()):
@@ -135,7 +135,7 @@ class DurableSessions:
         self._mqtt_sessions.serve()
 
     def attach(self, hello: frames.Hello, window: int) -> Session:
-        """Begin a durable session, or connect the client to the one it has; Welcome is sent when that is on disk."""
+        """Create or resume a client's durable session. Welcome is sent once the connection is recorded on disk."""
         durable = self._resident_sessions.find(hello.client_id)
         resumed = durable is not None
         listed: list[tuple[int, str, str]] = []
@@ -163,8 +163,9 @@ class DurableSessions:
         return session
 
     def greet(self, session: Session) -> None:
-        """Send the client of a durable session its Welcome, if the connection is on disk and the matchers have answered
-        all changes of the session."""
+        """Send a pending Welcome, if the connection is on disk and the matchers have confirmed the session's
+        changes.
+        """
         greeting = session.greeting
         if greeting is None:
             return
@@ -177,12 +178,12 @@ class DurableSessions:
             self._table.touched[durable.number] = session
 
     def detach(self, session: Session, durable: DurableSession) -> None:
-        """Take note that the connection has ended; the session stays."""
+        """Detach a durable session from its connection, which has ended."""
         session.connection = None
         session.greeting = None
         self._changes.tell_groups(session)
         self._publication_intake.end(session)
-        durable.detach(self._clock.now_ms or None)  # there is no clock before the first tick
+        durable.detach(self._clock.now_ms or None)  # the time is unknown before the first tick
         self._mqtt_sessions.publish_will_if_due(durable)
         self._table.touched[durable.number] = session
 
@@ -194,7 +195,7 @@ class DurableSessions:
         self._client_departure.ended(session)
 
     def discard(self, session: Session) -> None:
-        """Forget a session that has no connection, here and at the matchers."""
+        """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
         durable = session.as_durable
         self._unregistered = [one for one in self._unregistered if one is not session]
         del self._table.sessions[durable.number]
@@ -208,7 +209,11 @@ class DurableSessions:
         session.subscriptions.held.charge_to(None)
 
     def settle(self, session: Session, frame: frames.Settle) -> None:
-        """Record which notifications the client has acknowledged, handed out and refused. Raises Refusal."""
+        """Apply a Settle frame: the positions that the client has acknowledged, passed to its application, or refused.
+
+        Raises:
+            Refusal: The frame is malformed, or the session is not durable.
+        """
         durable = session.durable
         if durable is None:
             raise Refusal("malformed", "Settle in a session that is not durable")
@@ -225,8 +230,11 @@ class DurableSessions:
         self._table.touched[durable.number] = session
 
     def set_aside(self, session: Session, frame: frames.SetAside) -> int:
-        """Set aside the subscriptions that no program reads, as the client asks, and answer when that is on disk.
-        Return how many notifications were moved by it. Raises Refusal."""
+        """Apply a SetAside frame, and reply once the change is on disk. Return the number of notifications moved.
+
+        Raises:
+            Refusal: The frame is malformed, or the session is not durable.
+        """
         durable = session.durable
         if durable is None:
             raise Refusal("malformed", "SetAside in a session that is not durable")
@@ -247,11 +255,11 @@ class DurableSessions:
             self._out.write(session, frames.Done(request))
 
     def mark_registered(self) -> None:
-        """Take note that a recovery sends all subscriptions to the matchers, the restored ones included."""
+        """Skip `register`, because a recovery is sending all subscriptions to the matchers, including restored ones."""
         self._unregistered = []
 
     def publish_wills(self) -> None:
-        """Publish the wills that are due; during a recovery they stay on disk."""
+        """Publish the MQTT will messages that are due. During a recovery they stay on disk."""
         if not self._membership.recovering:
             for durable in self._resident_sessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
@@ -263,13 +271,13 @@ class DurableSessions:
             if not durable.has_delayed:
                 del self._retrying[number]
         if self._journal.is_disk_full:
-            # Their windows move only with the disk, so these clients are not the slow ones.
+            # A full disk stalls these clients' windows, so they must not be disconnected as slow consumers.
             for durable in self._resident_sessions:
                 self._table.sessions[durable.number].stalled_ms = None
         self._expire()
 
     def _expire(self) -> None:
-        """End the sessions that have been without a connection for too long, and those of users that were removed."""
+        """End the sessions that have been disconnected for too long, and those whose user was removed."""
         if self._membership.view is None:
             return  # nothing can be sent to the matchers yet
         for durable in self._resident_sessions.expired(self._clock.now_ms, self._gate):

@@ -1,4 +1,4 @@
-"""A notification that a durable session is owed: in its queue, on disk, and in the frame that the client gets."""
+"""The representations of a durable session's notification: in the queue, on disk, and in a Notify frame."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from cluster.wire import columns
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify
 
 ENTRY_BYTES = 64
-"""What a notification costs beyond its payload and its numbers, about, in memory and on disk. Facts double it."""
+"""The approximate overhead of a notification beyond its payload and subscription numbers; double with facts."""
 
 RunKey = tuple[str, int, int]
-"""Where a notification comes from: (publisher, instance, microseconds since 1970)."""
+"""A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
 
 
 class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
-    """A notification on disk. given: to a new subscription, as a valid publication. again: a client may have had it
-    before it was set aside. facts, told_under: as in OwedNotification."""
+    """The on-disk form of an `OwedNotification`."""
 
     run: RunKey
     sequence: int
@@ -26,23 +25,18 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
     payload: bytes
     given: bool = False
     again: bool = False
+    """Whether the client may have received the notification before it was set aside."""
     facts: Facts | None = None
     told_under: bytes = b""
 
 
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
-"""The notifications of a segment, in the order of their positions."""
+"""Decode the notifications of a segment, in position order."""
 
 
 @dataclass(slots=True)
 class OwedNotification:
-    """A notification that is not settled.
-
-    blocks:     its publisher waits until there is room for it.
-    given:      it was given to a new subscription, as a valid publication.
-    facts:      of what a rule has told; else None. told_under: `fingerprint` of what its user could receive then.
-    count, end: how many notifications, and bytes, the queue had got up to and with this one.
-    """
+    """An unsettled notification in a durable session's queue."""
 
     position: int
     run: RunKey
@@ -50,43 +44,49 @@ class OwedNotification:
     numbers: bytes
     payload: bytes
     blocks: bool
+    """Whether its publisher must wait while the notification is beyond the queue's limit."""
     given: bool = False
+    """Whether it is a valid publication that was queued for a new subscription."""
     facts: Facts | None = None
+    """The details of a rule's result; None for an ordinary notification."""
     told_under: bytes = b""
+    """The `fingerprint` of the user's receive permission when the rule emitted the result."""
     count: int = 0
+    """The running count of notifications appended to the queue, including this one."""
     end: int = 0
+    """The running total of bytes appended to the queue, including this notification."""
 
     @classmethod
     def stored(cls, position: int, one: StoredNotification) -> OwedNotification:
-        """Return a notification that was read from disk; no publisher waits for it."""
+        """Build a notification from its on-disk form. It blocks no publisher."""
         return cls(
             position, one.run, one.sequence, one.numbers, one.payload, False, one.given, one.facts, one.told_under
         )
 
     def to_store(self, *, again: bool = False) -> StoredNotification:
-        """Return it as it is on disk."""
+        """Return the notification's on-disk form."""
         return StoredNotification(
             self.run, self.sequence, self.numbers, self.payload, self.given, again, self.facts, self.told_under
         )
 
     @property
     def size(self) -> int:
-        """What it costs to keep."""
+        """The bytes that the notification counts against the quota."""
         return len(self.payload) + len(self.numbers) + (ENTRY_BYTES if self.facts is None else 2 * ENTRY_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
 class NotifyBatch:
-    """Notifications that go into one frame, all with facts or none. again: which are flagged as delivered before."""
+    """The notifications of one Notify frame. Either all of them have facts or none does."""
 
     entries: list[OwedNotification]
     again: list[bool]
+    """For each notification, whether it is flagged as redelivered."""
 
     def __len__(self) -> int:
         return len(self.entries)
 
     def frame(self) -> Notify:
-        """Return it as the client gets it."""
         runs: dict[RunKey, int] = {}
         run = [runs.setdefault(entry.run, len(runs)) for entry in self.entries]
         return Notify(

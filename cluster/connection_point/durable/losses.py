@@ -1,4 +1,4 @@
-"""Notifications that were removed from a durable session's queue, until the client is told of them and why."""
+"""Records the notifications removed from a durable session's queue, until they are reported to the client."""
 
 from __future__ import annotations
 
@@ -9,27 +9,26 @@ from cluster.wire import columns
 from cluster.wire.frames import Dropped
 
 QUOTA, MAX_DELIVER, CLOSED = "quota", "max_deliver", "closed"
-"""Why a notification was removed: the queue was too long; it was delivered too often; its subscriptions were closed.
-The last is no loss, but the client is told that this position does not come again."""
+"""The reasons for removing a notification: quota exceeded, too many deliveries, or subscriptions closed.
+
+CLOSED is not a loss, but the client needs to know that the position will not be redelivered.
+"""
 
 Unreported = dict[str, tuple[int, dict[int, int]]]
-"""Reason -> (notifications, number of a subscription -> how many)."""
+"""For each reason: the number of removed notifications, and their counts by subscription number."""
 
 
 class Losses:
-    """The losses of one session.
-
-    untold:          what the client has not been told of. _positions: by reason, those of them that it was sent before.
-    _dropped, _dead: see take_counts.
-    """
+    """The removed notifications of one session."""
 
     def __init__(self) -> None:
         self._dropped = self._dead = 0
         self.unreported: Unreported = {}
         self._positions: dict[str, list[int]] = {}
+        """For each reason, the unreported positions that the client may already have received."""
 
     def removed(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
-        """A notification is removed. sent: the client may have had it."""
+        """Record a removed notification. `sent` is True if the client may have received it."""
         if reason == MAX_DELIVER:
             self._dead += 1
         else:
@@ -42,18 +41,18 @@ class Losses:
             self._positions.setdefault(reason, []).append(entry.position)
 
     def take_counts(self) -> tuple[int, int]:
-        """Return how many were removed for want of room, and how many went to the dead letters, since last asked."""
+        """Return the numbers of quota drops and of dead letters since the last call."""
         counts = self._dropped, self._dead
         self._dropped = self._dead = 0
         return counts
 
     def unwanted(self, position: int) -> None:
-        """Note a notification whose subscriptions were closed after it was sent."""
+        """Record a notification whose subscriptions were closed after it was sent."""
         self.unreported.setdefault(CLOSED, (0, {}))
         self._positions.setdefault(CLOSED, []).append(position)
 
     def take(self) -> list[Dropped]:
-        """Return what the client is to be told, once."""
+        """Return the Dropped frames for all unreported removals, and mark those as reported."""
         frames = [
             Dropped(
                 reason,
@@ -69,7 +68,7 @@ class Losses:
 
 
 def dead_letter(client_id: str, entry: OwedNotification, deliveries: int) -> bytes:
-    """Return the line for a notification that was delivered so often and never acknowledged."""
+    """Return the dead-letter line, in JSON, for a notification that was never acknowledged in `deliveries` attempts."""
     return msgspec.json.encode(
         {
             "client_id": client_id,

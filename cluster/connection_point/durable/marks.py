@@ -1,30 +1,28 @@
-"""How far a durable session that has moved was offered each publisher's publications, here and at its former homes.
+"""Per-session watermarks that deduplicate publications for a durable session that has moved.
 
-Every other session relies on what its connection point remembers of each publisher (`notification_intake.py`): whatever
-has come to the connection point has come for all its sessions. That does not hold for a session that has moved. A
-publication that was under way during the move may be sent again after a fault. Then either the former home has
-received it, and this connection point has not; or this connection point has received it for its other sessions, and
-this session's copy was lost with the former home. So the session keeps *marks* of its own: per publisher, the last
-sequence that it was offered at any of its homes. Each mark is a row on disk.
+Other sessions rely on the connection point's watermarks (`delivery/notification_intake.py`), because a publication
+reaches all sessions of a connection point at once. That does not hold for a session that has moved. A publication that
+was in flight during the move may be retransmitted after a failure. Either the former home received it and this
+connection point did not, or this connection point received it for other sessions while this session's copy was lost
+with the former home. The session therefore keeps its own *marks*: for each publisher, the last sequence that the
+session received at any home. Each mark is a row on disk.
 
-All marks of a session are deleted at once, when nothing that was under way during the move can come again:
-`durable.publisher_away_s` (an hour) after the latest of the move, the last recovery since, and the start of this
-incarnation. From then on the session relies on its connection point's memory like all others. That is right, as
-whatever can still come has come here first while the session was here, and is on disk with what the session got of it.
+All marks of a session are deleted together, `durable.publisher_away_s` (one hour) after the latest of the move, the
+last recovery, and the start of this incarnation. The session then uses the connection point's watermarks again. That is
+correct, because any publication that can still be retransmitted first arrived while the session was here.
 
-Why an hour is enough. Publications are sent again from two sides:
+An hour is enough because there are only two sources of retransmissions:
 
-* A connection point sends what it has taken and has no acknowledgement for, only after a recovery. Without a fault an
-  acknowledgement takes a moment, and a recovery starts the hour again.
-* A publisher's program sends what was not acknowledged on its last connection, on the next one and before anything new;
-  it tries to connect all the time.
+* A connection point retransmits unacknowledged publications only after a recovery. Without a failure they are
+  acknowledged within moments, and a recovery restarts the hour.
+* A publisher reconnects continuously, and retransmits its unacknowledged publications before any new ones.
 
-So a publication from before the move can come after that hour only if it was not acknowledged in all that time: its
-publisher was cut off (and goes on with the same instance), or a slice that died during the move could not be replaced,
-or a slow subscriber with `block` held the publisher up and then a slice died. Such a publication is judged by what has
-come here from its publisher. The session may get it twice without the flag, if it had it at its former home and nothing
-later of that publisher came here. The session misses it, if its copy was lost during the move and something later came
-here for other sessions. That is the price for not remembering every publisher for ever.
+A publication from before the move can therefore arrive later only if it stayed unacknowledged for the whole hour: its
+publisher was cut off and kept its instance, a slice that died during the move could not be replaced, or a slow `block`
+subscriber held up the publisher and then a slice died. The connection point's watermarks decide in that case. The
+session may receive an unflagged duplicate, if its former home delivered the publication and no later one of that
+publisher arrived here. It misses the publication, if its copy was lost in the move and a later one arrived here for
+other sessions. This is the price of not tracking every publisher forever.
 """
 
 from __future__ import annotations
@@ -38,27 +36,27 @@ from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
 KEPT = 200_000
-"""Publishers whose last sequence is remembered."""
+"""The maximum number of publishers for which a session keeps a watermark."""
 
 
 class SessionMarks(Watermarks):
-    """The marks of one session. since_ms: when the time after which they are deleted began; None until the next
-    Tick."""
+    """The watermarks of one session that has moved."""
 
     def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
         super().__init__(KEPT)
         self.since_ms: int | None = None
+        """When the expiry period started; None until the next Tick."""
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
 
     def over(self, now_ms: int, away_ms: int) -> bool:
-        """Tell whether the marks can no longer matter; the first call begins the time."""
+        """Return whether the marks are older than `away_ms`. The first call starts the period."""
         if self.since_ms is None:
             self.since_ms = now_ms
         return now_ms - self.since_ms > away_ms
 
     def new_of(self, chunk: Chunk, mark: Callable[[tuple[str, int], int], bool]) -> Chunk:
-        """Return the notifications that are new. mark: notes a publication, and tells whether it is new."""
+        """Remove duplicates from the chunk. `mark` records a publication and returns whether it is new."""
         kept: list[int] = []
         of_run = columns.unpack(columns.UINT32, chunk.run)
         for place, (run, sequence) in enumerate(

@@ -1,12 +1,12 @@
-"""Positions that a durable session reserves for the valid publications that a new subscription is given.
+"""Reserves positions in a durable session's queue for the valid publications of a new subscription.
 
-These publications go into the queue like all notifications, and come before everything that the subscription matches
-live. But live notifications may be in the queue first. So a subscription that is opened with `initial="valid"` gets a
-*place*: RESERVED positions behind the last one in use. Nothing beyond the place is sent before the subscription has
-been given everything and that is on disk; the positions that are left over then count as settled.
+Valid publications are queued like other notifications, and must precede the subscription's live matches. Live matches
+can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
+RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its valid publications
+are queued and on disk. The unused positions then count as settled.
 
-After a crash, the places and how far each was filled are found on disk. What had come live meanwhile is found in the
-queue, as none of it can have been sent.
+After a crash, the reservations and their progress are read from disk. The live matches that arrived meanwhile are still
+in the queue, because none of them can have been sent.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from cluster.messages import ValidPublication
 from cluster.wire import columns
 
 RESERVED = 1 << 32
-"""Positions reserved for one subscription; more than there are valid publications in any cluster."""
+"""The number of positions reserved per subscription, which is more than any cluster has valid publications."""
 
 Placed = tuple[int, int, int, Key | None]
-"""A place on disk: (the subscription's number, next, last, the key up to which everything was given)."""
+"""A saved reservation: (subscription number, next position, last position, key of the last publication queued)."""
 Given = tuple[int, str, int, list[int]]
-"""(number, publisher, instance, sequences) of what was given as valid and may still come live."""
+"""(subscription number, publisher, instance, sequences) of queued valid publications that may also arrive live."""
 
 
 @dataclass(slots=True)
 class ReservedPlace:
-    """The positions reserved for one subscription: those from `next` to `last` are not filled yet."""
+    """The positions reserved for one subscription. Those from `next` to `last` are still unused."""
 
     initial: Initial
     next: int
@@ -42,32 +42,30 @@ class ReservedPlace:
 
 
 class Places:
-    """The places of one session, whose queue this is.
-
-    serving:  by number, the subscriptions that are being given valid publications.
-    initials: these, and those to which a given publication may still come live; the connection point removes them.
-    closed:   the last positions of places that are closed, until that is on disk.
-    _places:  by number of the subscription, in the order of their positions.
-    """
+    """The position reservations in one session's queue."""
 
     def __init__(self, queue: UnsettledQueue) -> None:
         self._queue = queue
         self.serving: dict[int, Initial] = {}
+        """The subscriptions, by number, that are still receiving their valid publications."""
         self.initials: dict[int, Initial] = {}
+        """Those in `serving`, plus those that may still get a live duplicate. `InitialDelivery` removes entries."""
         self.closed: list[int] = []
+        """The last position of each reservation whose closing is not on disk yet."""
         self._places: dict[int, ReservedPlace] = {}
+        """The open reservations by subscription number, in position order."""
 
     def __contains__(self, number: int) -> bool:
         return number in self._places
 
     @property
     def first(self) -> tuple[int, ReservedPlace] | None:
-        """The subscription whose place comes first, and that place."""
+        """The earliest open reservation, with its subscription number."""
         return next(iter(self._places.items()), None)
 
     @property
     def free(self) -> int | None:
-        """The first reserved position that is not filled."""
+        """The first unused position of the earliest open reservation."""
         return None if self.first is None else self.first[1].next
 
     @property
@@ -77,15 +75,17 @@ class Places:
         return min(closed, default=self._queue.next)
 
     def open(self, number: int, initial: Initial) -> None:
-        """Reserve a place for a new subscription, behind everything that has come."""
+        """Reserve positions for a new subscription at the end of the queue."""
         assert number not in self._places, f"subscription {number} is served already"
         first = self._queue.reserve(RESERVED)
         self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
         self.serving[number] = self.initials[number] = initial
 
     def give(self, number: int, publications: Iterable[ValidPublication], *, blocks: bool) -> list[int]:
-        """Put valid publications into the subscription's place; return their positions. If there is something behind
-        them already, the caller must sort the queue."""
+        """Queue valid publications in the subscription's reservation, and return their positions.
+
+        The caller must sort the queue if it already has later entries.
+        """
         place = self._places[number]
         own = columns.pack(columns.UINT32, [number])
         positions = []
@@ -99,29 +99,31 @@ class Places:
         return positions
 
     def close(self, number: int) -> None:
-        """Close the place of a subscription that has been given everything, or is closed; the rest of it is settled."""
+        """Close a subscription's reservation, and mark its unused positions as settled."""
         place = self._places.pop(number)
         del self.serving[number]
         self.closed.append(place.last)
         if place.next <= place.last:
             self._queue.settled.add_all(place.next, place.last)
 
-    # On disk -----------------------------------------------------------------------------------------------------
+    # Persistence ------------------------------------------------------------------------------------------------------
 
     def placed(self) -> list[Placed]:
-        """Return the places, for `resume`."""
+        """Return the open reservations in the form that `resume` takes."""
         return [(number, place.next, place.last, place.initial.upto) for number, place in self._places.items()]
 
     def given(self) -> list[Given]:
-        """Return what was given and may still come live, for `resume`."""
+        """Return the queued valid publications that may also arrive live, in the form that `resume` takes."""
         return [(number, *origin) for number, initial in self.initials.items() for origin in initial.given()]
 
     def on_disk(self, closed: list[int]) -> None:
-        """Take note that it is on disk that these places are closed."""
+        """Mark these reservations as durably closed."""
         self.closed = [last for last in self.closed if last not in closed]
 
     def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
-        """Go on from the state of a former incarnation or home; tell whether a place was closed by that."""
+        """Restore the reservations after a restart or move. Return whether any was closed for lack of a
+        subscription.
+        """
         closed = []
         for number, following, last, upto in placed:
             held = subscriptions.get(number)
@@ -135,7 +137,7 @@ class Places:
             own = columns.pack(columns.UINT32, [number])
             for entry in self._queue.entries.values():
                 if entry.facts is not None:
-                    continue  # what came live for a rule is saved with its fold
+                    continue  # a rule saves its live readings with its own state
                 if entry.position > last and own in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
                     initial.came_live(entry.run[:2], entry.sequence)
         for number in closed:
@@ -151,9 +153,9 @@ class Places:
         return bool(closed)
 
     def free_stretches(self) -> list[tuple[int, int]]:
-        """Return the reserved positions that are not filled, as ranges."""
+        """Return the ranges of reserved positions that are still unused."""
         return [(place.next, place.last) for place in self._places.values() if place.next <= place.last]
 
     def check(self) -> None:
-        """Assert what holds of it alone; for tests."""
+        """Assert the invariants; for tests."""
         assert list(self.serving) == list(self._places)

@@ -1,8 +1,7 @@
-"""The notifications that a durable session's client has not acknowledged, by position, and which positions are settled.
+"""A durable session's unacknowledged notifications by position, and the set of settled positions.
 
-Positions are given in order. Each of them is unsettled, settled, or reserved for what a new subscription is given as
-valid (`places.py`). Everything below the first position that is not settled is settled; above it, the settled ones are
-kept as ranges.
+Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's valid publications
+(`places.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 
 from __future__ import annotations
@@ -19,46 +18,43 @@ from cluster.wire.sequences import Ranges
 
 
 class SharedUsage:
-    """Bytes that all durable sessions of a connection point hold."""
+    """The total size of the notifications that all durable sessions of a connection point hold."""
 
     def __init__(self) -> None:
         self.bytes = 0
 
 
 class UnsettledQueue:
-    """The unsettled notifications of the session with this number.
-
-    entries:   by position, ascending. bytes: what they cost to keep.
-    next:      the position that is given next.
-    stored:    everything up to this position is on disk, but for the positions in `unstored`: they were reserved, and
-               filled after later ones.
-    settled:   the settled positions above the first unsettled one.
-    discarded: everything up to this position is settled, and removed from disk.
-    _fresh:    notifications that are still to be written.
-    _count:    how many were ever appended since the start; _ends: their bytes.
-    """
+    """The unsettled notifications of one durable session."""
 
     def __init__(self, number: int, usage: SharedUsage, config: Durable) -> None:
         self._number = number
         self._usage = usage
         self._config = config
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
+        """The notifications in ascending position order."""
         self.bytes = 0
         self.next = 1
+        """The next position to assign."""
         self.stored = 0
+        """All positions up to this one are on disk, except those in `unstored`."""
         self.unstored: set[int] = set()
+        """Positions that were filled after later ones and are not on disk yet."""
         self.settled = Ranges()
+        """The settled positions above the first unsettled one."""
         self.discarded = 0
+        """All positions up to this one are settled and deleted from disk."""
         self._fresh: list[OwedNotification] = []
+        """The notifications that have not been passed to the journal yet."""
         self._count = self._ends = 0
 
     def __len__(self) -> int:
         return len(self.entries)
 
-    # Coming and going --------------------------------------------------------------------------------------------
+    # Adding and removing ----------------------------------------------------------------------------------------------
 
     def push(self, entry: OwedNotification) -> OwedNotification:
-        """Give a notification the next position."""
+        """Append a notification at the next position."""
         entry.position = self.next
         self.next += 1
         self.add(entry)
@@ -71,7 +67,7 @@ class UnsettledQueue:
         return first
 
     def add(self, entry: OwedNotification, *, stored: bool = False) -> None:
-        """Keep a notification; it is to be written, unless it is `stored`."""
+        """Add a notification at its own position, and schedule it for writing unless it is already `stored`."""
         size = entry.size
         self._append(entry)
         self.bytes += size
@@ -86,36 +82,35 @@ class UnsettledQueue:
         self.entries[entry.position] = entry
 
     def sort(self) -> None:
-        """Put all into the order of their positions, after some were added below others. Takes a few milliseconds for
-        some thousands."""
+        """Restore position order after out-of-order additions. Takes a few milliseconds for thousands of entries."""
         for position in sorted(self.entries):
             self._append(self.entries.pop(position))
 
     def remove(self, position: int) -> None:
-        """Remove a notification that is settled."""
+        """Remove a notification and mark its position as settled."""
         entry = self.entries.pop(position)
         self.bytes -= entry.size
         self._usage.bytes -= entry.size
         self.settled.add(position)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
-        """Leave a notification to these subscriptions alone, fewer than before."""
+        """Reduce a notification's matches to these subscription numbers."""
         gained = len(entry.numbers) - len(numbers)
         entry.numbers = numbers
         self.bytes -= gained
         self._usage.bytes -= gained
 
     def end(self) -> None:
-        """Remove everything, as the session has ended."""
+        """Release all notifications, because the session has ended."""
         self._usage.bytes -= self.bytes
         self.bytes = 0
         self.entries.clear()
 
-    # How much there is -------------------------------------------------------------------------------------------
+    # Limits -----------------------------------------------------------------------------------------------------------
 
     @property
     def over(self) -> bool:
-        """Whether there is more than the limits of a session, or of all sessions, allow."""
+        """Whether the session's quota, or the limit for all sessions together, is exceeded."""
         config = self._config
         return (
             len(self.entries) > config.queue_messages
@@ -125,7 +120,7 @@ class UnsettledQueue:
 
     @property
     def half_empty(self) -> bool:
-        """Whether less than half of what a session may have is used, and there is room for all sessions."""
+        """Whether the session uses less than half its quota, and the limit for all sessions is not reached."""
         config = self._config
         return (
             2 * len(self.entries) < config.queue_messages
@@ -134,8 +129,11 @@ class UnsettledQueue:
         )
 
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:
-        """Return how many notifications, and bytes, there are from the first one to that position, at the least; to
-        the end of the queue if there is nothing at that position any more. (0, 0) if it lies before."""
+        """Return the number of notifications after `first` up to a position, and the bytes including `first`.
+
+        If the position was removed, the range extends to the end of the queue. If it precedes `first`, the result is
+        (0, 0).
+        """
         last = self.entries.get(position)
         if last is None:
             if position < first.position:
@@ -143,19 +141,19 @@ class UnsettledQueue:
             last = self.entries[next(reversed(self.entries))]
         return last.count - first.count, last.end - (first.end - first.size)
 
-    # On disk -----------------------------------------------------------------------------------------------------
+    # Persistence ------------------------------------------------------------------------------------------------------
 
     def upto(self, free: int | None) -> int:
-        """Return the position up to which everything is settled. free: the first reserved one that is not filled."""
+        """Return the position up to which all are settled. `free` is the first unused reserved position, if any."""
         upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
         return upto if free is None else min(upto, free - 1)
 
     def fresh_below_stored(self) -> list[int]:
-        """Return the positions that are about to be written after later ones."""
+        """Return the positions in the next write that were filled after later ones."""
         return [entry.position for entry in self._fresh if entry.position in self.unstored]
 
     def appends(self) -> list[Write]:
-        """Return what writes the new notifications to disk, a segment for each run of positions without a gap."""
+        """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
         writes: list[Write] = []
         fresh, self._fresh = sorted(self._fresh, key=lambda entry: entry.position), []
         begin = 0
@@ -168,14 +166,16 @@ class UnsettledQueue:
         return writes
 
     def discard(self, upto: int) -> list[Write]:
-        """Return what removes everything up to this position from disk, as it is settled; nothing if that was done."""
+        """Return the write that deletes the settled positions up to `upto` from disk, unless they are deleted
+        already.
+        """
         self.settled.forget(upto)
         if upto <= self.discarded:
             return []
         self.discarded = upto
         return [Discard(self._number, upto)]
 
-    # Another home ------------------------------------------------------------------------------------------------
+    # Migration --------------------------------------------------------------------------------------------------------
 
     def put_before(
         self,
@@ -184,9 +184,12 @@ class UnsettledQueue:
         settled: Iterable[tuple[int, int]],
         entries: Iterable[tuple[int, StoredNotification]],
     ) -> list[OwedNotification]:
-        """Put the notifications of a former home before those that have come here; return the latter.
+        """Insert the former home's notifications before those that arrived here, and return the latter.
 
-        upto, settled: which positions were settled there. following: the position that it would have given next.
+        Args:
+            upto: All positions up to this one were settled at the former home.
+            following: The next position that the former home would have assigned.
+            settled: The ranges above `upto` that were settled there.
         """
         own = list(self.entries.values())
         first = own[0].position if own else self.next
@@ -207,7 +210,7 @@ class UnsettledQueue:
         return own
 
     def check(self) -> None:
-        """Assert what holds of it alone; costly, for tests."""
+        """Assert all invariants. Slow; for tests."""
         assert self.bytes == sum(entry.size for entry in self.entries.values())
         assert list(self.entries) == sorted(self.entries), "positions ascend"
         assert not any(position in self.settled for position in self.entries)

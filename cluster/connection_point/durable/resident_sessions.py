@@ -1,6 +1,6 @@
-"""The durable sessions whose home is this connection point, by client id, and when they expire.
+"""The registry of the durable sessions stored at this connection point, by client id, and their expiry.
 
-Sessions that are about to move here are kept apart, and `find` does not return them before they have.
+Sessions that are still moving here are listed separately, and `find` does not return them.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from cluster.users.gate import Gate, owner_of
 
 
 class ResidentSessions:
-    """The sessions; one stays until it is ended. journal: for everything of a connection point that goes to disk."""
+    """The durable sessions whose home is this connection point."""
 
     def __init__(self, config: Config) -> None:
         self.journal = Journal()
+        """The journal for all disk writes of the connection point."""
         self.usage = SharedUsage()
         self.last_end = 0
-        """The journal's portion that removes the session that ended last, or the copy that was discarded last."""
+        """The number of the journal batch that deletes the most recently ended session or discarded copy."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -34,16 +35,15 @@ class ResidentSessions:
 
     @property
     def client_ids(self) -> list[str]:
-        """The clients whose sessions are here."""
         return list(self._sessions)
 
     @property
     def full(self) -> bool:
-        """Whether there is no room for another session."""
+        """Whether the limit `durable.sessions` is reached."""
         return len(self._sessions) >= self._config.durable.sessions
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
-        """Restore the sessions of an earlier incarnation; return them, with those that were about to move here."""
+        """Restore the sessions of an earlier incarnation. Return them all, including those that were moving here."""
         for saved in recovered.sessions:
             session = DurableSession.restored(saved, self.journal, self.usage, *self._limits())
             known = self._sessions if session.arriving is None else self._arriving
@@ -52,27 +52,29 @@ class ResidentSessions:
 
     @property
     def arriving(self) -> list[DurableSession]:
-        """The sessions that are about to move here."""
+        """The sessions that are moving here from another connection point."""
         return list(self._arriving.values())
 
     def arrive(self, number: int, client_id: str) -> DurableSession:
-        """Return a new session for one that is about to move here. It may exceed the limit, as it must not be lost."""
+        """Create the local copy of a session that is moving here. The session limit is ignored, so that none is
+        lost.
+        """
         assert client_id not in self._arriving, f"{client_id} arrives already"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
         self._arriving[client_id] = session
         return session
 
     def take_over(self, session: DurableSession) -> None:
-        """Make this the home of a session that has moved here."""
+        """Register a session as resident once its move is complete."""
         assert session.client_id not in self._sessions, f"{session.client_id} has a session"
         self._sessions[session.client_id] = self._arriving.pop(session.client_id)
 
     def find(self, client_id: str) -> DurableSession | None:
-        """Return the client's session, None if it has none here."""
+        """Return the client's durable session, or None if it has none here."""
         return self._sessions.get(client_id)
 
     def open(self, number: int, client_id: str) -> DurableSession:
-        """Begin a session."""
+        """Create a durable session."""
         assert client_id not in self._sessions, f"{client_id} has a session"
         assert not self.full, "more sessions than may be"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
@@ -83,7 +85,7 @@ class ResidentSessions:
         return self._config.durable, self._config.flow, self._config.client_limits.frame_bytes
 
     def end(self, session: DurableSession) -> None:
-        """End a session; it is removed from disk with the journal's present portion."""
+        """End a session, and delete it from disk with the journal's current batch."""
         known = self._sessions if self._sessions.get(session.client_id) is session else self._arriving
         del known[session.client_id]
         session.end()
@@ -91,20 +93,19 @@ class ResidentSessions:
         self.last_end = self.journal.present
 
     def restart_mark_expiry(self) -> None:
-        """Let sessions keep their marks for the whole time again, as a recovery begins (`marks.py`)."""
+        """Restart the expiry period of all sessions' watermarks, because a recovery begins (`marks.py`)."""
         for session in self._sessions.values():
             session.restart_mark_expiry()
 
     def expire_marks(self, now_ms: int) -> None:
-        """Delete the marks of sessions that have moved long ago; not to be called in a recovery."""
+        """Delete the watermarks of sessions that moved here long ago. Must not be called during a recovery."""
         for session in self._sessions.values():
             session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 
     def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
-        """Return those without a connection for longer than they are kept, or whose user there is no more; about once a
-        second there may be some.
+        """Return the disconnected sessions that have expired or whose user was removed.
 
-        A session that was restored counts from the first call.
+        The sessions are checked at most once a second. A restored session's expiry period starts at the first check.
         """
         if now_ms - self._looked_ms < 1000:
             return []

@@ -1,10 +1,9 @@
-"""One durable session, as the rest of the connection point sees it: each call is passed on to the parts it concerns.
+"""`DurableSession`, the facade through which the connection point uses one durable session.
 
-A session may move to another connection point (`session_sender.py`, `session_receiver.py`). First the new home holds
-the session's subscriptions as well, and keeps what they match at positions far above the others (`arriving`). Then the
-former home takes nothing more for the session (`frozen_to`), and the new one takes over everything that it holds.
-Publications that both have received are recognised by how far the former home had got with each publisher; the session
-keeps that in `marks`.
+A session can move to another connection point (`migration/`). First the new home also registers the session's
+subscriptions, and queues their matches at much higher positions (`arriving`). Then the former home stops accepting
+notifications for the session (`frozen_to`) and hands over its state. Publications that both homes received are
+deduplicated with the former home's watermarks, which the session keeps in `marks`.
 """
 
 from __future__ import annotations
@@ -56,26 +55,28 @@ from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
-"""What is valid is given to a client that is connected as long as fewer than so many wait to be sent before it."""
+"""For a connected client, valid publications may exceed half the quota while fewer than this many are unsent."""
 
 
 class _Receipt(NamedTuple):
-    """What changes when the writes that `gather` has returned are on disk.
-
-    last: every position up to here is there. given: positions of valid publications that are there, too.
-    """
+    """The changes that take effect once the writes of one `gather` call are on disk."""
 
     last: int
+    """The highest position that the writes cover."""
     freed: Freed
     given: list[int]
+    """The written positions that were filled after later ones."""
     closed: list[int]
+    """The last position of each reservation that the writes close."""
 
 
 class DurableSession(SessionQueue):
-    """The session. number: names it at this connection point, and is never used for another one.
+    """The persistent queue, subscriptions and delivery state of one durable session.
 
-    journal: is told when something is to be written. room: the bytes of all sessions of the connection point.
-    frame_bytes: the limit of a Notify frame.
+    Args:
+        number: Identifies the session at this connection point. It is never reused.
+        usage: The byte count that all durable sessions of the connection point share.
+        frame_bytes: The maximum size of a Notify frame.
     """
 
     def __init__(
@@ -90,34 +91,31 @@ class DurableSession(SessionQueue):
     ) -> None:
         self.number = number
         self.name = number
-        """The number by which the client knows the session: the one that it had at its first home."""
+        """The session id that the client knows: the session's number at its first home."""
         self.client_id = client_id
         self.arriving: tuple[int, int] | None = None
-        """Set while the session is about to move here: its present home, and the number of the attempt."""
         self.frozen_to: int | None = None
-        """Set when the session is about to move: its new home. It takes nothing more as soon as that is on disk."""
+        """The slot that the session is moving to. `frozen` becomes True once this is on disk."""
         self.frozen = False
-        """Whether it is on disk that the session takes nothing more."""
         self.marks: SessionMarks | None = None
-        """For a session that has moved lately, or is about to: the last sequence it was offered of each publisher."""
         self.is_owned = False
-        """Whether it has belonged to a user: then its normal forms may have been made with a permission."""
+        """Whether the session has ever belonged to a user, so that its normal forms may include a permission."""
         self.receives: str | None = None
-        """What its user could receive while its rules made their state; None if it has had no rule."""
+        """The user's receive permission under which the rules built their state; None if there never was a rule."""
         self.is_known_here = True
-        """False while the coordinator has not confirmed that this is the home of a session that has moved here."""
+        """False after a move, until the coordinator confirms this connection point as the session's home."""
         self.mqtt: MqttState | None = None
-        """Packet identifiers and will, if an MQTT client has used the session (`mqtt_sessions.py`)."""
+        """The packet identifiers and will message, if an MQTT client has used the session."""
         self.instance = 0
         self.expires_s = config.expires_s
         self._expires_s_max = config.expires_s_max
         self.subscriptions: dict[int, HeldSubscription] = {}
         self.context: dict[str, Scalar] = {}
-        """The values of the `$names` in its subscriptions."""
+        """The values of the `$names` in the session's subscriptions."""
         self.context_valid: set[int] = set()
-        """The subscriptions that are given valid publications whenever these values change."""
+        """The subscriptions that receive valid publications again whenever the context changes."""
         self.detached_ms: int | None = None
-        """Since when there is no connection; None while there is one, or until the first Tick after a restart."""
+        """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self._journal = journal
         self._flow = flow
         self._queue = UnsettledQueue(number, usage, config)
@@ -136,7 +134,7 @@ class DurableSession(SessionQueue):
     def restored(
         cls, saved: SavedSession, journal: Journal, usage: SharedUsage, config: Durable, flow: Flow, frame_bytes: int
     ) -> DurableSession:
-        """Return the session from disk. Notifications that may have been in flight are flagged."""
+        """Rebuild a session from disk, flagging the notifications that may have been in flight as redelivered."""
         state = decode_state(saved.state)
         session = cls(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
         queue, delivery_progress = session._queue, session._delivery_progress
@@ -173,7 +171,7 @@ class DurableSession(SessionQueue):
             known = decode_deliveries(saved.deliveries)
             delivery_progress.deliveries = {one: count for one, count in known.items() if one in queue.entries}
         session._settlement.only(session.subscriptions)
-        # That settles what was underway for closed subscriptions. The client may still acknowledge it.
+        # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
         delivery_progress.sent = max((session._state().sent, *delivery_progress.deliveries))
         if state.window:
             first_place = session._places.first
@@ -186,33 +184,31 @@ class DurableSession(SessionQueue):
     def save(self) -> None:
         self._journal.changed(self)
 
-    # What it is owed ---------------------------------------------------------------------------------------------
+    # The queue --------------------------------------------------------------------------------------------------------
 
     @property
     def queued(self) -> int:
-        """Notifications that are not settled and not underway."""
         return len(self._queue) - len(self._delivery_progress.flight) + len(self._shelf)
 
     @property
     def unsettled(self) -> int:
-        """Notifications that are not settled."""
         return len(self._queue) + len(self._shelf)
 
     @property
     def held_bytes(self) -> int:
-        """What these cost to keep."""
+        """The total size of the unsettled notifications."""
         return self._queue.bytes + self._shelf.bytes
 
     def owes(self, position: int) -> bool:
-        """Tell whether the notification at this position is in the queue."""
+        """Return whether the notification at this position is still in the queue."""
         return position in self._queue.entries
 
     def take_counts(self) -> tuple[int, int]:
-        """Return how many were removed for want of room, and how many went to the dead letters, since last asked."""
+        """Return the numbers of quota drops and of dead letters since the last call."""
         return self._losses.take_counts()
 
     def find(self, publisher: str, sequence: int) -> dict[str, Any] | None:
-        """Return where the notification of a publication is, for `why.py`; None if none is unsettled."""
+        """Describe the unsettled notification of a publication for `inspection/why.py`; None if there is none."""
         for entry in reversed(self._queue.entries.values()):
             if entry.sequence == sequence and entry.run[0] == publisher:
                 state = "sent" if entry.position in self._delivery_progress.flight else "waiting"
@@ -225,7 +221,7 @@ class DurableSession(SessionQueue):
         return None
 
     def push(self, chunk: Chunk) -> Position:
-        """Take notifications; they are on disk with the journal's present portion. Ask `admits` about the position."""
+        """Queue notifications for the journal's current batch. Return the last position that blocks, or 0."""
         lengths = columns.unpack(columns.UINT32, chunk.lengths)
         matches = columns.unpack(columns.UINT32, chunk.matches)
         numbers = columns.cut(chunk.numbers, [4 * count for count in matches])
@@ -257,17 +253,16 @@ class DurableSession(SessionQueue):
         return blocked
 
     def _trim(self) -> None:
-        """Remove what goes beyond the limits."""
+        """Drop the notifications that exceed the quota."""
         self._unread.trim()
         self._settlement.trim()
 
     @property
     def last(self) -> Position:
-        """The position of the last one that a publisher may wait for, for `admits`."""
         return Position(self._queue.next - 1 if self.window else 0)
 
     def _blocks(self, numbers: bytes) -> bool:
-        """Tell whether the publisher of a notification for these subscriptions has to wait until there is room."""
+        """Return whether the client is connected and one of these subscriptions has the block policy."""
         if not self.window:
             return False
         for number in columns.unpack(columns.UINT32, numbers):
@@ -277,9 +272,11 @@ class DurableSession(SessionQueue):
         return False
 
     def admits(self, position: Position) -> bool:
-        """Tell whether everything up to the position is gone or within the queue's limit, so that its publisher need
-        not wait. The answer may be no for a little longer than needed. Without a connection it is yes: the quota
-        applies."""
+        """Return whether every notification up to the position has left the queue or is within its limit.
+
+        The result can stay False slightly longer than necessary. It is always True for a disconnected session, which is
+        limited by its quota instead.
+        """
         if not self.window:
             return True
         head = self._delivery_progress.next()
@@ -289,7 +286,7 @@ class DurableSession(SessionQueue):
         return messages < self._flow.queue_messages and size <= self._flow.queue_bytes
 
     def take_drops(self) -> list[Dropped]:
-        """Return what the client is to be told of what was removed since the last call."""
+        """Return the Dropped frames for the notifications removed since the last call."""
         frames = self._losses.take()
         if frames:
             self.save()
@@ -298,22 +295,19 @@ class DurableSession(SessionQueue):
     # Subscriptions -----------------------------------------------------------------------------------------------
 
     def save_subscription(self, number: int, held: HeldSubscription) -> None:
-        """Add or update a subscription; it is on disk with the journal's present portion."""
         self.subscriptions[number] = held
         self._journal.write(SaveSubscription(self.number, number, *held))
 
     def save_normal_form(self, number: int, normal_form: bytes) -> None:
-        """Note a subscription's new normal form, as its user's permission or its context has changed."""
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
     def mark_owned(self) -> None:
-        """Take note that the session belongs to a user."""
         if not self.is_owned:
             self.is_owned = True
             self.save()
 
     def close(self, number: int) -> None:
-        """Remove a subscription, here and on disk."""
+        """Remove a subscription from memory and from disk."""
         if self.subscriptions.pop(number, None) is not None:
             self._journal.write(RemoveSubscription(self.number, number))
         if number in self._places:
@@ -323,22 +317,23 @@ class DurableSession(SessionQueue):
             self.save()
 
     def keep(self, live: Column) -> None:
-        """Settle what waits for subscriptions that are not `live` (a mask by number): nobody wants it any more."""
         self._settlement.keep(live)
 
-    # Subscriptions that nobody reads -----------------------------------------------------------------------------
+    # Subscriptions that are set aside ---------------------------------------------------------------------------------
 
     @property
     def aside(self) -> frozenset[int]:
-        """The subscriptions that are set aside."""
         return frozenset(self._shelf.numbers)
 
     def set_aside(self, numbers: Iterable[int], kept: Collection[int] = ()) -> int:
-        """Set aside these subscriptions and no others; return how many notifications that has moved.
+        """Set aside exactly these subscriptions, and return the number of notifications moved.
 
-        kept: positions that the client has handed out, of those that it was sent and has not settled. Everything else
-        that waits for these subscriptions, or is underway for them, goes to the shelf, in its order. What waited there
-        for others that are read again comes behind what is in the queue. None of them is `serving`.
+        Their queued and in-flight notifications move to the shelf, in order. The shelved notifications of all other
+        subscriptions are appended to the queue.
+
+        Args:
+            numbers: The subscriptions to set aside. None of them may be in `serving`.
+            kept: Unsettled positions that the client has already passed to its application. They stay in the queue.
         """
         wanted = {number for number in numbers if number in self.subscriptions}
         assert not wanted & self.serving.keys(), "what is valid comes in its place in the queue"
@@ -348,33 +343,32 @@ class DurableSession(SessionQueue):
         return moved
 
     def _read_all(self) -> None:
-        """Put all that was set aside into the queue; what both together have beyond the quota is removed from it
-        first."""
+        """Move all shelved notifications to the queue, after dropping the oldest that would exceed the quota."""
         self._unread.trim_for_merge()
         self.set_aside(())
 
-    # What is valid -----------------------------------------------------------------------------------------------
+    # Valid publications -----------------------------------------------------------------------------------------------
 
     @property
     def serving(self) -> dict[int, Initial]:
-        """By number, the subscriptions that are being given what is valid."""
+        """The subscriptions, by number, that are still receiving their valid publications."""
         return self._places.serving
 
     @property
     def initials(self) -> dict[int, Initial]:
-        """These, and those to which a given publication may still come live; the connection point removes them."""
+        """The subscriptions for which a valid publication may still arrive as a live duplicate; see `Places`."""
         return self._places.initials
 
     def serve(self, number: int, initial: Initial) -> None:
-        """Reserve positions for a new subscription that is to be given valid publications before live ones."""
+        """Reserve positions, so that a new subscription receives its valid publications before live ones."""
         self._places.open(number, initial)
         self.save()
 
     def accepts_valid(self, number: int) -> bool:
-        """Tell whether a subscription may be given more valid publications.
+        """Return whether more valid publications may be queued for a subscription.
 
-        Without a connection they fill the queue to half of its quota. With one they may go beyond, up to AHEAD at a
-        time: the client gets nothing live before it has them all.
+        They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
+        because the client receives no live notification until it has them all.
         """
         first = self._places.first
         if self.window and first is not None and number == first[0]:
@@ -385,14 +379,14 @@ class DurableSession(SessionQueue):
         return self._queue.half_empty
 
     def give(self, number: int, publications: Iterable[ValidPublication]) -> None:
-        """Put valid publications for a subscription into the queue; they are on disk with the present portion."""
+        """Queue valid publications for a subscription, and write them with the journal's current batch."""
         entries = self._queue.entries
         last = next(reversed(entries)) if entries else 0
         blocks = self._blocks(columns.pack(columns.UINT32, [number]))
         positions = self._places.give(number, publications, blocks=blocks)
         self.save()
         if positions and positions[0] < last:
-            # Live ones are behind them.
+            # Live notifications are already queued at later positions.
             self._queue.sort()
             self._delivery_progress.insert(positions)
         else:
@@ -400,7 +394,7 @@ class DurableSession(SessionQueue):
         self._settlement.trim()
 
     def served(self, number: int) -> None:
-        """End giving valid publications to a subscription: it has them all, or is closed. Live ones may be sent now."""
+        """Close a subscription's reservation, so that the live notifications behind it can be sent."""
         self._places.close(number)
         self.save()
 
@@ -415,27 +409,28 @@ class DurableSession(SessionQueue):
 
     @property
     def window(self) -> int:
-        """How many notifications the client takes at once; 0 without a connection."""
+        """The client's receive window; 0 without a connection."""
         return self._delivery_progress.window
 
     @property
     def is_open(self) -> bool:
-        """Whether it is on disk that the client is connected."""
+        """Whether the current connection is recorded on disk."""
         return self._delivery_progress.is_open
 
     def has_credit(self) -> bool:
-        """Tell whether the client may be sent more."""
         return self._delivery_progress.has_credit
 
     def attach(
         self, window: int, instance: int, *, expires_s: int = 0, max_deliver: int = 0, reports_handed: bool = False
     ) -> None:
-        """Begin a connection; once it is on disk, everything unsettled is sent. expires_s, max_deliver: 0 changes
-        nothing."""
+        """Start a connection. Once it is recorded on disk, all unsettled notifications are sent.
+
+        A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting.
+        """
         assert not self.window, f"{self.client_id} is connected"
         assert window > 0, "a window of nothing"
         if instance != self.instance:
-            self._read_all()  # another program says anew what it reads, or does not know how to
+            self._read_all()  # a new client instance sets subscriptions aside itself, if it supports that
         self.instance = instance
         self.expires_s = expires_s or self.expires_s
         self._settlement.max_deliver = max_deliver or self._settlement.max_deliver
@@ -445,12 +440,14 @@ class DurableSession(SessionQueue):
         self.save()
 
     def keep_for(self, expires_s: int) -> None:
-        """End so long after the connection that is about to end; 0 changes nothing."""
+        """Set how long the session is kept after the connection ends. 0 keeps the current setting."""
         self.expires_s = min(max(expires_s, 0), self._expires_s_max) or self.expires_s
 
     def detach(self, now_ms: int | None) -> None:
-        """The connection is gone: what was in flight comes again, flagged. None: not known when; the session
-        is kept for its time from when `ResidentSessions.expired` first looks."""
+        """End the connection. The notifications in flight will be sent again, flagged as redelivered.
+
+        If `now_ms` is None, the expiry period starts at the next check by `ResidentSessions.expired`.
+        """
         if not self.window:
             return
         self.detached_ms = now_ms
@@ -462,8 +459,10 @@ class DurableSession(SessionQueue):
         self.save()
 
     def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
-        """Return what may be sent now, as portions that fit one frame each; it counts as underway. What the guard does
-        not admit is settled."""
+        """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
+
+        Notifications that the guard rejects are settled instead.
+        """
         withheld: list[OwedNotification] = []
         batches = self._delivery_progress.take(self._places.end, guard, withheld)
         for entry in withheld:
@@ -471,39 +470,39 @@ class DurableSession(SessionQueue):
         return batches
 
     def consume(self, upto: int) -> bool:
-        """Settle everything up to the position, as the client asks. Returns False if it was never sent that far."""
+        """Settle all positions up to `upto`. Return False if that position was never sent."""
         return self._settlement.consume(upto)
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Settle the positions that the client acknowledges. Returns False if one of them was never sent."""
+        """Settle the positions that the client acknowledges. Return False if one was never sent."""
         return self._settlement.acknowledge(positions)
 
     def count_handed(self, positions: Iterable[int]) -> bool:
-        """Count a delivery of what the client has handed to its program. Returns False if a position was never sent."""
+        """Count a delivery for positions that the client passed to its application. False if one was never sent."""
         return self._settlement.handed(positions)
 
     def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
-        """Have the positions that the client refuses sent again. Returns False if one of them was never sent."""
+        """Schedule the redelivery of positions that the client refuses. Return False if one was never sent."""
         return self._settlement.refuse(positions, now_ms)
 
     @property
     def has_delayed(self) -> bool:
-        """Whether refused notifications wait for their retry."""
+        """Whether any refused notification is waiting for its retry."""
         return bool(self._delivery_progress.delayed)
 
     def retry_due(self, now_ms: int) -> None:
-        """Send the refused notifications again whose delay is over."""
+        """Redeliver the refused notifications whose retry delay has elapsed."""
         if self._delivery_progress.retry_due(now_ms):
             self.save()
 
-    # Another home ------------------------------------------------------------------------------------------------
+    # Migration --------------------------------------------------------------------------------------------------------
 
     def after(self) -> int:
-        """Return a position that this home will never reach, from which a new home may count."""
+        """Return a position that this home will never reach, at which a new home can start numbering."""
         return self._queue.next + RESERVED
 
     def arrive(self, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]) -> None:
-        """Begin to keep what the subscriptions match, for a session whose home is still another connection point."""
+        """Start queueing matches, from position `after`, for a session that is moving here from the slot `source`."""
         self.arriving = source, handover
         self.marks = SessionMarks()
         self._queue.next = after
@@ -513,13 +512,15 @@ class DurableSession(SessionQueue):
         self.save()
 
     def freeze(self, to: int) -> None:
-        """Take nothing more as soon as that is on disk, as the session is about to move."""
+        """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""
         self._read_all()
         self.frozen_to = to
         self.save()
 
     def handed(self) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
-        """Return everything, for `take_over`: the state, the deliveries, and the notifications by position."""
+        """Return the encoded state, the encoded delivery counts and the notifications, for the new home's
+        `take_over`.
+        """
         assert not self.window, f"{self.client_id} is connected"
         entries = [(entry.position, entry.to_store()) for entry in self._queue.entries.values()]
         return (
@@ -535,8 +536,9 @@ class DurableSession(SessionQueue):
         entries: Iterable[tuple[int, StoredNotification]],
         marks: Iterable[tuple[str, int, int]],
     ) -> None:
-        """Make this the session's home: put what the former home had before what has come here, and remove from the
-        latter what the former home had too."""
+        """Complete a move: insert the former home's notifications before the local ones, and remove local
+        duplicates.
+        """
         assert self.arriving is not None, f"{self.client_id} is at home"
         state = decode_state(encoded)
         self.arriving = None
@@ -573,38 +575,38 @@ class DurableSession(SessionQueue):
         self._settlement.trim()
 
     def deduplicate(self, chunk: Chunk) -> Chunk:
-        """Return the chunk without what this session, which has moved, was offered before, here or at a former home."""
+        """Remove the publications that this moved session has already received, here or at a former home."""
         assert self.marks is not None, f"{self.client_id} has not moved"
         return self.marks.new_of(chunk, self.mark)
 
     def mark(self, origin: tuple[str, int], sequence: int) -> bool:
-        """Note that the session is offered a publication, if it has marks; tell whether it is new to the session."""
+        """Advance the session's watermark for a publisher. Return whether it advanced; False without watermarks."""
         if self.marks is None or not self.marks.raise_to(origin, sequence):
             return False
         self._journal.write(SaveMark(self.number, *origin, sequence))
         return True
 
     def restart_mark_expiry(self) -> None:
-        """Keep the marks for the whole time again, as a recovery begins: what was underway comes again."""
+        """Restart the watermarks' expiry period, because a recovery retransmits the publications in flight."""
         if self.marks is not None:
             self.marks.since_ms = None
 
     def expire_marks(self, now_ms: int, away_ms: int) -> None:
-        """Delete the marks when they can no longer matter; see `marks.py`."""
+        """Delete the session's watermarks once they have expired; see `marks.py`."""
         if self.marks is not None and self.frozen_to is None and self.marks.over(now_ms, away_ms):
             self.marks = None
             self._journal.write(ForgetMarks(self.number))
             self.save()
 
-    # On disk -----------------------------------------------------------------------------------------------------
+    # Persistence ------------------------------------------------------------------------------------------------------
 
     @property
     def upto(self) -> int:
-        """Every position up to this one is settled."""
+        """The position up to which all notifications are settled."""
         return self._queue.upto(self._places.free)
 
     def gather(self) -> tuple[list[Write], _Receipt]:
-        """Return what is to be written; see Journal."""
+        """Return the session's pending writes and their receipt; see `Journalled`."""
         queue = self._queue
         given = queue.fresh_below_stored()
         writes = [*queue.appends(), *queue.discard(self.upto), *self._shelf.gather()]
@@ -642,7 +644,7 @@ class DurableSession(SessionQueue):
         )
 
     def on_disk(self, receipt: Any) -> None:
-        """Take note that the writes of the `gather` with this receipt are on disk."""
+        """Apply the changes that were waiting for the writes with this receipt."""
         assert isinstance(receipt, _Receipt), "a receipt of somebody else"
         self._queue.stored = max(self._queue.stored, receipt.last)
         self._queue.unstored.difference_update(receipt.given)
@@ -650,13 +652,13 @@ class DurableSession(SessionQueue):
         self._delivery_progress.on_disk(receipt.freed)
 
     def end(self) -> None:
-        """End the session, and free its room."""
+        """End the session, and release its share of the connection point's byte limit."""
         self._queue.end()
         self._shelf.end()
         self._journal.gone(self)
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. Slow; for tests."""
         queue, places = self._queue, self._places
         for part in (queue, places, self._delivery_progress, self._shelf):
             part.check()

@@ -1,18 +1,17 @@
-"""How a notification leaves a durable session's queue: it is acknowledged, its subscriptions are closed, or it is
-removed.
+"""Removes notifications from a durable session's queue when they are acknowledged, unwanted or over a limit.
 
-A client acknowledges single positions, or all up to one. A notification that the client's program has seen
-`max_deliver` times is written to the dead letters when it is refused, or when its connection ends.
+A client acknowledges single positions, or all positions up to one. A notification that the application has seen
+`max_deliver` times goes to the dead letters when it is refused or its connection ends.
 
-Being sent does not count as being seen: a program that stops early leaves most of its window unread. The SDK reports
-what it hands to the program (`Settle.handed`). For MQTT clients and older SDKs the broker counts each refusal, and at
-the end of a connection the first unacknowledged notification, where the program must have stopped. A crash of the
-connection point counts for nothing.
+Sending does not count as a delivery, because an application that stops early leaves most of its window unread. The SDK
+reports which notifications it passes to the application (`Settle.handed`). For MQTT clients and older SDKs, the broker
+counts each refusal and, when a connection ends, the first unacknowledged notification, where the application must have
+stopped. A crash of the connection point counts no delivery.
 
-If the client does not keep up, it depends on the policy. While it is connected, a notification for a subscription with
-`block` is kept, and its publisher waits, as in any session (`queue/outbox.py`). Notifications for subscriptions with
-`drop_oldest` alone, and all while there is no connection, are limited by the session's quota: beyond it the oldest that
-is not underway is removed and counted, and the client is told.
+While the client is connected, notifications of `block` subscriptions are kept and their publishers wait, as in any
+session (`delivery/queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
+subscriptions, and all notifications while the client is offline. Beyond the quota, the oldest notification that is not
+in flight is dropped, counted, and reported to the client.
 """
 
 from __future__ import annotations
@@ -29,11 +28,7 @@ from cluster.wire.columns import Column
 
 
 class Settlement:
-    """Settles the notifications of one session.
-
-    max_deliver:    how often a notification is delivered at most. changed: called when something is to be written.
-    reports_handed: the connected client reports what it hands to its program.
-    """
+    """Settles the notifications of one durable session. It calls `changed` whenever the session needs saving."""
 
     def __init__(
         self,
@@ -47,7 +42,9 @@ class Settlement:
     ) -> None:
         self._client_id = client_id
         self.max_deliver = max_deliver
+        """The number of deliveries after which an unacknowledged notification becomes a dead letter."""
         self.reports_handed = False
+        """Whether the connected client reports which notifications it passes to its application."""
         self._queue = queue
         self._delivery_progress = delivery_progress
         self._losses = losses
@@ -59,10 +56,10 @@ class Settlement:
         self._delivery_progress.settled(position)
         self._changed()
 
-    # What the client says ----------------------------------------------------------------------------------------
+    # Client frames ----------------------------------------------------------------------------------------------------
 
     def consume(self, position: int) -> bool:
-        """Settle everything up to the position, as the client asks. Returns False if it was never sent that far."""
+        """Settle all positions up to this one. Return False if it was never sent."""
         if not 0 <= position <= self._delivery_progress.sent:
             return False
         entries = self._queue.entries
@@ -74,7 +71,7 @@ class Settlement:
         return True
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Settle the positions that the client acknowledges. Returns False if one of them was never sent."""
+        """Settle the positions that the client acknowledges. Return False if one was never sent."""
         for position in positions:
             if position > self._delivery_progress.sent:
                 return False
@@ -83,7 +80,7 @@ class Settlement:
         return True
 
     def handed(self, positions: Iterable[int]) -> bool:
-        """Count a delivery of what the client has handed to its program. Returns False if a position was never sent."""
+        """Count a delivery for positions that the client passed to its application. False if one was never sent."""
         for position in positions:
             if position > self._delivery_progress.sent:
                 return False
@@ -93,13 +90,13 @@ class Settlement:
         return True
 
     def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
-        """Have the positions that the client refuses sent again. Returns False if one of them was never sent."""
+        """Schedule the redelivery of positions that the client refuses. Return False if one was never sent."""
         progress = self._delivery_progress
         for position in positions:
             if position > progress.sent:
                 return False
             if position not in progress.flight or position in progress.delayed:
-                continue  # settled, refused already, or of a former connection: then it comes anyway
+                continue  # already settled or refused, or sent on an earlier connection and due again anyway
             if not self.reports_handed:
                 progress.count(position)
             self.unacknowledged([position])
@@ -109,7 +106,7 @@ class Settlement:
         return True
 
     def detach(self) -> None:
-        """End the connection, and with it the delivery of everything in flight."""
+        """End the connection, and treat all notifications in flight as unacknowledged."""
         progress = self._delivery_progress
         stopped_at = min(progress.flight.keys() - progress.delayed.keys(), default=None)
         if stopped_at is not None and not self.reports_handed:
@@ -117,17 +114,17 @@ class Settlement:
         self.unacknowledged(progress.detach())
 
     def unacknowledged(self, positions: Iterable[int]) -> None:
-        """End unacknowledged deliveries; remove the notifications that the program has seen `max_deliver` times."""
+        """Flag these positions for redelivery, and dead-letter those that were delivered `max_deliver` times."""
         progress = self._delivery_progress
         for position in positions:
             progress.flag(position)
             if progress.deliveries[position] >= self.max_deliver:
                 self._remove(self._queue.entries[position], MAX_DELIVER)
 
-    # Too much ----------------------------------------------------------------------------------------------------
+    # Quota ------------------------------------------------------------------------------------------------------------
 
     def trim(self) -> None:
-        """Remove the oldest that may be removed until the session is within its quota."""
+        """Drop the oldest droppable notifications until the session is within its quota."""
         queue = self._queue
         if not queue.over:
             return
@@ -151,10 +148,10 @@ class Settlement:
         self._losses.removed(entry, reason, sent=self._delivery_progress.had(entry.position))
         self._settle(entry.position)
 
-    # Subscriptions that are no more ------------------------------------------------------------------------------
+    # Closed subscriptions ---------------------------------------------------------------------------------------------
 
     def keep(self, live: Column) -> None:
-        """Settle what waits for subscriptions that are not `live` (a mask by number): nobody wants it any more."""
+        """Remove the matches of closed subscriptions, except in flight. `live` is a mask by subscription number."""
         for entry in list(self._queue.entries.values()):
             if entry.position in self._delivery_progress.flight:
                 continue
@@ -164,7 +161,7 @@ class Settlement:
                 self.narrow(entry, kept.tobytes())
 
     def only(self, held: Container[int]) -> None:
-        """Settle what is for none of the subscriptions that are held, also if it is underway."""
+        """Remove the matches of subscriptions that are not in `held`, including those in flight."""
         for entry in list(self._queue.entries.values()):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
             kept = [number for number in numbers if number in held]
@@ -172,7 +169,7 @@ class Settlement:
                 self.narrow(entry, columns.pack(columns.UINT32, kept))
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
-        """Leave the notification to these subscriptions alone; settle it if there are none."""
+        """Reduce a notification's matches to these subscription numbers, and settle it if none is left."""
         if numbers:
             self._queue.narrow(entry, numbers)
             return

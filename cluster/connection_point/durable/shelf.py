@@ -1,13 +1,13 @@
-"""Notifications for those subscriptions of a durable session that its program does not read.
+"""Holds the notifications of a durable session's subscriptions that the application does not read.
 
-A session may hold subscriptions that an earlier program has opened and the present one does not read. Their
-notifications would fill the client's window, and nothing else would come. So the client has such subscriptions *set
-aside*: what they match is kept here, on disk and within the queue's limits, as if the client were away, and delays no
-publisher. When the program reads them after all, it goes into the queue, behind what is there.
+A session may have subscriptions that an earlier application opened and the current one ignores. Their notifications
+would fill the client's window and block all others, so the client *sets aside* these subscriptions. Their matches are
+stored on the shelf as if the client were offline: on disk, within the quota, and without blocking publishers. If the
+application reads a subscription after all, its notifications are appended to the queue.
 
-Notifications have no positions here, only an order. On disk they are numbered from ASIDE on, far above the positions of
-the queue, so that one table holds both. A notification that other subscriptions match as well is in the queue for
-those, and here for the ones that are set aside.
+Shelved notifications are ordered but have no queue position. On disk they are numbered from ASIDE, far above all
+positions, so that one table holds both kinds. A notification that also matches other subscriptions is both in the queue
+and on the shelf, with the respective subscription numbers.
 """
 
 from __future__ import annotations
@@ -26,31 +26,32 @@ from cluster.wire import columns
 
 
 class Shelf:
-    """The notifications that one session has set aside. numbers: the subscriptions that are set aside.
-
-    entries:  notifications by their number on disk, in order. again: those of them that a client may have had.
-    _fresh:   numbers of notifications that are still to be written. _gone: up to here they are to be removed from disk.
-    _closed:  subscriptions that were closed; their notifications are removed with the next `gather`.
-    """
+    """The notifications that one durable session has set aside."""
 
     def __init__(self, session: int, usage: SharedUsage, config: Durable) -> None:
         self._session = session
         self._usage = usage
         self._config = config
         self.numbers: set[int] = set()
+        """The subscriptions that are set aside."""
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
+        """The notifications in order, by their number on disk."""
         self.again: set[int] = set()
+        """The entries that the client may already have received."""
         self.bytes = 0
         self._next = ASIDE
         self._fresh: list[int] = []
+        """The entries that have not been passed to the journal yet."""
         self._gone = 0
+        """The next `gather` deletes the entries up to this number from disk."""
         self._closed: set[int] = set()
+        """Closed subscriptions whose notifications the next `gather` removes."""
 
     def __len__(self) -> int:
         return len(self.entries)
 
     def split(self, numbers: bytes) -> tuple[bytes, bytes]:
-        """Return of a notification's subscriptions those that are read, and those that are set aside."""
+        """Split packed subscription numbers into those that are being read and those that are set aside."""
         if not self.numbers:
             return numbers, b""
         known = columns.unpack(columns.UINT32, numbers)
@@ -61,12 +62,12 @@ class Shelf:
         return columns.pack(columns.UINT32, read), columns.pack(columns.UINT32, aside)
 
     def add(self, numbers: Iterable[int]) -> None:
-        """Set these subscriptions aside from here on."""
+        """Set these subscriptions aside."""
         self._drop_closed()
         self.numbers.update(numbers)
 
     def put(self, entry: OwedNotification, numbers: bytes, *, again: bool = False) -> None:
-        """Put a notification behind the others, for these subscriptions. again: a client may have had it."""
+        """Append a notification for these subscriptions. `again` is True if the client may have received it."""
         place = self._next
         self._next += 1
         own = replace(entry, position=place, numbers=numbers, blocks=False)
@@ -89,7 +90,10 @@ class Shelf:
         return entry
 
     def trim(self, messages: int, size: int, removed: Callable[[OwedNotification], None]) -> None:
-        """Remove the oldest until the rest, with so much besides, is within the limits of a session; say each."""
+        """Drop the oldest entries until the shelf plus `messages` notifications of `size` bytes fits the quota.
+
+        Calls `removed` with each dropped notification.
+        """
         config = self._config
         while self.entries and (
             len(self.entries) + messages > config.queue_messages
@@ -102,15 +106,19 @@ class Shelf:
             removed(self._remove(next(iter(self.entries))))
 
     def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Stop setting these subscriptions aside, and return what waited for them, in order: each notification, those
-        of the subscriptions that it is for, and whether a client may have had it."""
+        """Stop setting these subscriptions aside, and remove their notifications from the shelf.
+
+        Returns:
+            In order, each notification, its matches among these subscriptions, and whether the client may have received
+                it.
+        """
         self._drop_closed()
         wanted = set(numbers)
         self.numbers -= wanted
         return self._without(wanted)
 
     def close(self, number: int) -> None:
-        """Close a subscription. `gather` removes its notifications, for all at once: a client may close thousands."""
+        """Close a subscription. `gather` purges all closed subscriptions in one pass: a client may close thousands."""
         self.numbers.discard(number)
         self._closed.add(number)
 
@@ -120,7 +128,7 @@ class Shelf:
             self._without(closed)
 
     def _without(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Leave nothing for these subscriptions; return as `take_out`."""
+        """Remove the matches of these subscriptions, and return them as `take_out` does."""
         out = []
         waiting = [(entry, entry.position in self.again) for entry in self.entries.values()]
         for entry, again in waiting:
@@ -134,10 +142,10 @@ class Shelf:
                 self.put(entry, columns.pack(columns.UINT32, rest), again=again)
         return out
 
-    # On disk -----------------------------------------------------------------------------------------------------
+    # Persistence ------------------------------------------------------------------------------------------------------
 
     def gather(self) -> list[Write]:
-        """Return what is to be written."""
+        """Return the writes that bring the shelf on disk up to date."""
         self._drop_closed()
         writes: list[Write] = []
         if self._gone:
@@ -154,7 +162,7 @@ class Shelf:
         return writes
 
     def restore(self, numbers: Iterable[int], segments: Iterable[tuple[int, list[StoredNotification]]]) -> None:
-        """Take up what a former incarnation has left: the first place of each segment, and what it holds."""
+        """Restore the shelf from disk. Each segment is the number of its first entry, and its notifications."""
         self.numbers = set(numbers)
         for first, entries in segments:
             for place, one in enumerate(entries, first):
@@ -164,14 +172,14 @@ class Shelf:
                 self._next = place + 1
 
     def end(self) -> None:
-        """The session is over; it takes no room any more."""
+        """Release all notifications, because the session has ended."""
         self._usage.bytes -= self.bytes
         self.bytes = 0
         self.entries.clear()
         self.again.clear()
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. Slow; for tests."""
         assert self.bytes == sum(entry.size for entry in self.entries.values())
         assert list(self.entries) == sorted(self.entries)
         assert self.again <= self.entries.keys()

@@ -1,4 +1,4 @@
-"""The state of a durable session as one piece of bytes, for the disk (`SaveSession`) and a new home (`HandSession`)."""
+"""The serialised state of a durable session, as saved to disk (`SaveSession`) and sent to a new home."""
 
 from __future__ import annotations
 
@@ -10,20 +10,9 @@ from cluster.wire.mqtt_state import MqttState
 
 
 class SavedState(msgspec.Struct, array_like=True):
-    """Everything of a session but subscriptions, notifications, deliveries and marks.
+    """A durable session's state, without its subscriptions, notifications, delivery counts and watermarks.
 
-    upto:    everything up to this position is settled; settled: ranges above it that are.
-    window:  of the connection; 0 without one.
-    untold:  what was removed, and the client has not been told.
-    places:  the places of subscriptions that are being given valid publications, in order (`places.py`).
-    given:   valid publications that were given and may still come live.
-    name:    the number by which its client knows the session. arriving, frozen_to: see DurableSession.
-    moved:   it has marks (`marks.py`).
-    aside:   subscriptions that are set aside (`shelf.py`). parted: there were some at some time, so that after a crash
-             a notification may be on disk both in the queue and on the shelf.
-    owned:   see DurableSession.is_owned. receives: see DurableSession.receives.
-    mqtt:    packet identifiers and will of an MQTT client.
-    context, context_valid: see DurableSession.
+    Fields without a description are copies of the `DurableSession` attributes of the same name.
     """
 
     client_id: str
@@ -32,18 +21,26 @@ class SavedState(msgspec.Struct, array_like=True):
     max_deliver: int
     next_position: int
     upto: int
+    """All positions up to this one are settled."""
     settled: list[tuple[int, int]]
+    """The ranges of settled positions above `upto`."""
     window: int
     untold: Unreported
+    """The removals that were not reported to the client yet."""
     places: list[Placed] = []
+    """The open position reservations, in order (`places.py`)."""
     given: list[Given] = []
+    """The queued valid publications that may also arrive live."""
     name: int = 0
     arriving: tuple[int, int] | None = None
     frozen_to: int | None = None
     moved: bool = False
+    """Whether the session has its own watermarks (`marks.py`)."""
     aside: list[int] = []
     parted: bool = False
+    """Whether a subscription was ever set aside, so that a crash can leave a notification on disk twice."""
     owned: bool = False
+    """A copy of `DurableSession.is_owned`."""
     receives: str | None = None
     mqtt: MqttState | None = None
     context: dict[str, bool | int | float | str] = {}
@@ -51,7 +48,7 @@ class SavedState(msgspec.Struct, array_like=True):
 
     @property
     def sent(self) -> int:
-        """The highest position that was settled, and so sent."""
+        """The highest settled position, which is a lower bound for the highest one sent."""
         return max((self.upto, *(last for _, last in self.settled)))
 
 

@@ -1,7 +1,7 @@
-"""Moves a durable session's notifications between its queue and its shelf, as the client says what it reads.
+"""Moves a durable session's notifications between its queue and its shelf (`shelf.py`).
 
-What waits for a subscription that is set aside goes from the queue to the shelf (`shelf.py`). When the subscription is
-read again, it goes back, behind what is in the queue.
+When the client sets a subscription aside, its notifications move from the queue to the shelf. When the client reads the
+subscription again, they are appended to the queue.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from cluster.wire import columns
 
 
 class UnreadSubscriptions:
-    """The subscriptions of one session that are set aside, over its queue and its shelf.
+    """Sets one session's subscriptions aside and resumes them.
 
-    blocks: tells whether the publisher of a notification for these subscriptions has to wait until there is room.
-    parted: some subscription was set aside at some time.
+    Args:
+        blocks: Returns whether a notification for these packed subscription numbers blocks its publisher.
     """
 
     def __init__(
@@ -42,13 +42,10 @@ class UnreadSubscriptions:
         self._losses = losses
         self._blocks = blocks
         self.parted = False
+        """Whether any subscription was ever set aside."""
 
     def set_aside(self, wanted: set[int], kept: Collection[int]) -> int:
-        """Set aside these subscriptions and no others; return how many notifications that has moved.
-
-        kept: positions that the client has handed out, of those that it was sent and has not settled. Everything else
-        that waits for these subscriptions, or is underway for them, goes to the shelf, in its order.
-        """
+        """Set aside exactly the `wanted` subscriptions; see `DurableSession.set_aside`."""
         moved = self._take_back(self._shelf.numbers - wanted)
         newly = wanted - self._shelf.numbers
         if newly:
@@ -63,19 +60,18 @@ class UnreadSubscriptions:
         return moved
 
     def trim_for_merge(self) -> None:
-        """Remove from the shelf what it has beyond the quota of a session together with the queue, as all of it is
-        about to go there."""
+        """Drop the oldest shelved notifications until shelf and queue together fit the session's quota."""
         self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
-        """Remove from the shelf what goes beyond its limits."""
+        """Drop the oldest shelved notifications until the shelf fits the quota."""
         self._shelf.trim(0, 0, self._lose)
 
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.removed(entry, QUOTA, sent=False)
 
     def _take_back(self, numbers: Collection[int]) -> int:
-        """Put what was set aside for these subscriptions into the queue, as they are read again."""
+        """Move the shelved notifications of these subscriptions to the queue, and return their number."""
         if not numbers:
             return 0
         back = self._shelf.take_out(numbers)
@@ -87,7 +83,9 @@ class UnreadSubscriptions:
         return len(back)
 
     def remove_duplicates(self) -> None:
-        """After a crash, keep one copy of a notification that is on disk twice: the last, as it was moved there."""
+        """After a crash, keep only the later copy of a notification that was on disk twice because it was being
+        moved.
+        """
         if not self.parted:
             return
         known: set[tuple[object, ...]] = set()
@@ -96,7 +94,7 @@ class UnreadSubscriptions:
             result = entry.facts and (
                 entry.facts.number,
                 entry.facts.at_us,
-            )  # a rule may tell one reading several times
+            )  # one reading can yield several results
             own = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
             rest = [number for number, one in zip(numbers, own, strict=True) if one not in known]
             known.update(own)

@@ -1,6 +1,6 @@
-"""The clients of one connection point, for an operator: the answer to `ListClients`.
+"""Answers `ListClients`: the clients of one connection point, with their backlog and rates.
 
-Rates cost nothing while nobody asks: they are measured from one question to a later one. So the first answer has none.
+Rates are measured between two requests, so they cost nothing while no operator asks. The first answer has none.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
-"""Rates are measured between two questions that are at least and at most so far apart."""
+"""The shortest and the longest interval between two requests over which rates are measured."""
 FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 
 
 def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
-    """Return the first clients that fit the request, and counts of all that do; see `Admin.clients`.
+    """Return the top clients whose id has the requested prefix, and totals over all of them; see `Admin.clients`.
 
-    Cost: linear in the sessions of this connection point.
+    The cost is linear in the number of sessions at this connection point.
     """
     prefix = request.prefix
     fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
@@ -43,7 +43,7 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
 
 
 def measure_rates(session: Session, now_ms: int) -> None:
-    """Update the session's rates, unless they were measured a moment ago."""
+    """Update the session's rates, unless the last sample is less than RATE_MS_MIN old."""
     traffic = session.traffic
     sent = _sent(session)
     if traffic.sample is not None:
@@ -62,7 +62,7 @@ def _sent(session: Session) -> int:
 
 
 def _is_behind(session: Session, table: ClientTable) -> bool:
-    """Tell whether notifications are queued because a connected client does not take them."""
+    """Return whether a connected client has a backlog because it is out of credit or not reading its socket."""
     queue = session.queue
     if not queue.queued or session.connection is None:
         return False

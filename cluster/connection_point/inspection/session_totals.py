@@ -10,23 +10,22 @@ from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.records import Session
 
 EXACT_SESSIONS: Final = 500
-"""Up to so many sessions are counted whenever the gauges are read, in a third of a millisecond."""
+"""Up to this many sessions are summed on every read of the gauges, which takes a third of a millisecond."""
 
 
 class SessionTotals:
-    """The sums: exact for up to EXACT_SESSIONS sessions, else up to two seconds old.
-
-    _counted: by the last complete sweep; None if there was none. _counting: by the sweep that is under way.
-    """
+    """Totals over all sessions: exact for up to EXACT_SESSIONS sessions, otherwise up to two seconds old."""
 
     def __init__(self, sessions: Mapping[int, Session]) -> None:
         self._sessions = sessions
         self._sweep = Sweep(sessions)
         self._counted: dict[str, int] | None = None
+        """The totals of the last complete sweep; None if there was none."""
         self._counting: Counter[str] = Counter()
+        """The partial totals of the current sweep."""
 
     def tick(self, elapsed_ms: int) -> None:
-        """Count the next portion of the sessions, if there are many."""
+        """Add the next batch of sessions to the totals, if there are too many to count on demand."""
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
@@ -35,7 +34,7 @@ class SessionTotals:
             self._counted, self._counting = dict(self._counting), Counter()
 
     def gauges(self) -> dict[str, int]:
-        """Return how many notifications wait, in ordinary and in durable sessions, and the number of subscriptions."""
+        """Return the queued notifications of ordinary and of durable sessions, and the number of subscriptions."""
         return self._counted or _totals(self._sessions.values())
 
 
@@ -43,7 +42,7 @@ def _totals(sessions: Iterable[Session]) -> dict[str, int]:
     queued = durable_queued = subscriptions = 0
     for session in sessions:
         if not session.subscriptions.held and session.durable is None:
-            continue  # most devices
+            continue  # most devices only publish
         subscriptions += len(session.subscriptions.held)
         if session.durable is None:
             queued += session.outbox.queued

@@ -1,4 +1,4 @@
-"""What each user uses of one connection point, and which limits of its role hold it: the answer to `ListUsage`."""
+"""Answers `ListUsage`: each user's resource usage at one connection point, and the role limits it has reached."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cluster.users.usage import Usage
 
 
 def usage_listed(request: ListUsage, table: ClientTable, filter_work: FilterWork, now_ms: int) -> Explained:
-    """Return a Usage for each user that has a session here. Cost: linear in the sessions."""
+    """Return a Usage for each user that has a session here. The cost is linear in the number of sessions."""
     users: dict[str, Usage] = defaultdict(Usage)
     for session in table.sessions.values():
         if not session.permission.user or session.moved:

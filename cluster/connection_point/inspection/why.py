@@ -1,12 +1,12 @@
-"""What a connection point knows of a subscription and of what became of a publication: the answer to `Explain`.
+"""Answers `Explain`: collects this connection point's facts about a subscription and a publication.
 
-A JSON document of facts; `verdict.py` judges them, on the operator's side. It has
+The answer is a JSON document with up to two parts:
 
-    subscriber    if the session is here: how it stands, its subscription, and its notification of the publication
-    publisher     if the publisher is logged in here, or was: how far its publications have come
+    subscriber    if the session is here: its state, its subscription, and its notification of the publication
+    publisher     if the publisher is or recently was connected here: the progress of its publications
 
-Whether the filter matches is judged on the operator's side: the publication's attributes are not known here, and
-judging would take time from the clients.
+`cluster/verdict.py` interprets the facts in the operator's process. It also evaluates the filter there, because the
+publication's attributes are not known here and evaluation would take processor time from the clients.
 """
 
 from __future__ import annotations
@@ -36,10 +36,13 @@ def explained(
     own_form: Callable[[Session, int], bytes],
     now_us: int = 0,
 ) -> Explained:
-    """Return the answer.
+    """Return the facts that answer an `Explain` request.
 
-    connection: the subscriber's, if it has one. is_pending: of a change. own_form: the normal form
-    of a subscription's filter, without its user's permission. now_us: the time of day.
+    Args:
+        connection: The subscriber's connection, if it has one.
+        is_pending: Returns whether the subscription change with this number is unconfirmed.
+        own_form: Returns the normal form of a subscription's filter without its user's permission.
+        now_us: The wall-clock time in microseconds since 1970.
     """
     document: Document = {}
     if subscriber is not None:
@@ -104,7 +107,7 @@ def _subscriber(
 
 
 def _folded(request: Explain, session: Session, now_us: int) -> Document | None:
-    """Return that the subscription's rule has taken the publication, and how it stands; None if that is not known."""
+    """Describe how the subscription's rule processed the publication; None if the rule has no record of it."""
     folded = session.folds.get(request.number)
     found = None if folded is None else folded.explain(request.publisher, request.sequence, now_us)
     if found is None:
@@ -113,7 +116,7 @@ def _folded(request: Explain, session: Session, now_us: int) -> Document | None:
 
 
 def _notification(request: Explain, recent: Recent, session: Session) -> Document | None:
-    """Return where the publication's notification is: waiting, sent, consumed or dropped; None if there is no trace."""
+    """Return the notification's state (waiting, sent, consumed or dropped), or None if there is no trace of it."""
     if session.durable is not None:
         return session.durable.find(request.publisher, request.sequence)
     for chunk in session.outbox.waiting():

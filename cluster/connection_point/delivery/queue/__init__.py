@@ -1,11 +1,10 @@
-"""What waits for one client that is connected, and what happens when that is too much.
+"""The per-client notification queue, and the policies that apply when it overflows.
 
-In reading order:
-
-    chunk         some notifications as columns, as they are kept, cut and sent
-    flight        the client's credit: what was sent and not consumed
-    drops         what was dropped, until operators and the client are told
-    conflation    which of the waiting notifications are outdated, for the policy latest_per_key
-    outbox        the queue, and the policies for a client that does not keep up
-    recent        what was sent and dropped lately, for an operator who asks what became of a notification
+interface     `SessionQueue`, which the in-memory and the durable queue implement
+chunk         a batch of notifications in columnar form
+flight        the client's credit: notifications sent and not yet consumed
+drops         dropped notifications that are not yet counted or reported
+conflation    finds superseded notifications for the policy latest_per_key
+outbox        the in-memory queue and its overflow policies
+recent        a bounded history of deliveries and drops, for `kittiwake why`
 """

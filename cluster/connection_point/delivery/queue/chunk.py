@@ -1,4 +1,4 @@
-"""Some notifications of one client as columns: what an outbox holds, cuts, joins and sends."""
+"""A batch of one client's notifications in columnar form, which an outbox queues, splits, joins and sends."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from cluster.wire.frames import Facts, Notify
 
 
 class Chunk(msgspec.Struct, frozen=True, gc=False):
-    """Some notifications of one client, in the columns of Notify, ready to be sent as they are.
+    """A batch of one client's notifications, in the column layout of the Notify frame.
 
-    It owns its bytes: a slow client keeps no stranger's payload alive.
-    facts: of what the rules of subscriptions tell, one for each notification; else empty. `joined` takes one kind.
+    A chunk owns its bytes, so a slow client does not keep other clients' payloads in memory.
     """
 
     runs: list[tuple[str, int, int]]
@@ -27,21 +26,21 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     numbers: bytes
     payload: bytes
     facts: list[Facts] = []
+    """One entry per notification if rules emitted the notifications, otherwise empty. `joined` cannot mix the two."""
 
     @property
     def size(self) -> int:
-        """Bytes that it costs to keep."""
+        """The bytes that the chunk counts against the queue's limit."""
         return len(self.payload) + 6 * len(self.run) + len(self.numbers)
 
     def __len__(self) -> int:
         return len(self.run) >> 2
 
     def costs(self) -> Column:
-        """Return each notification's part of the size."""
+        """Return each notification's contribution to `size`."""
         return columns.u32(self.lengths).astype(np.int64) + 24 + 4 * columns.u32(self.matches).astype(np.int64)
 
     def frame(self) -> Notify:
-        """Return it as the client gets it."""
         return Notify(
             self.runs,
             self.run,
@@ -54,10 +53,10 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
         )
 
     def select(self, chosen: Column) -> Chunk:
-        """Return the notifications at these places (ascending)."""
+        """Return a chunk of the notifications at these indexes, which must be ascending."""
         lengths, matches = columns.u32(self.lengths), columns.u32(self.matches)
         places = columns.starts(matches)
-        # Only the runs that are left: a client with a small window would get the names of all with every frame.
+        # Drop unused runs, or a client with a small window would receive all run names in every frame.
         used, run = np.unique(columns.u32(self.run)[chosen], return_inverse=True)
         return Chunk(
             [self.runs[place] for place in used.tolist()],
@@ -71,12 +70,11 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
         )
 
     def only(self, live: Column) -> Chunk:
-        """Return it without the hits of subscriptions that are not `live` (a mask by number), and without
-        notifications that lose all their hits by that."""
+        """Remove the matches of closed subscriptions. `live` is a mask by subscription number."""
         return self.with_hits(live[columns.u32(self.numbers)])
 
     def with_hits(self, kept: Column) -> Chunk:
-        """Return it with the hits that are `kept` (a mask by hit) alone; a notification without any is left out."""
+        """Keep only the matches that the mask selects, and drop notifications that have no match left."""
         if kept.all():
             return self
         begins = columns.starts(columns.u32(self.matches))[:-1]
@@ -87,9 +85,9 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
         return left.select(np.flatnonzero(matches))
 
     def rows(self) -> Iterator[Chunk]:
-        """Return its notifications one by one.
+        """Yield one chunk per notification.
 
-        Plain Python: `select` costs some 20 µs a call, this 3 a notification.
+        This uses plain Python, at 3 µs per notification, because `select` costs about 20 µs per call.
         """
         of_run = columns.unpack(UINT32, self.run)
         lengths, matches = columns.unpack(UINT32, self.lengths), columns.unpack(UINT32, self.matches)
@@ -110,7 +108,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
 
 def joined(chunks: list[Chunk]) -> Chunk:
-    """Return the notifications of these chunks as one, in order; each run is named once."""
+    """Concatenate chunks in order, listing each run once."""
     if len(chunks) == 1:
         return chunks[0]
     places: dict[tuple[str, int, int], int] = {}

@@ -1,14 +1,14 @@
-"""Which of the notifications that wait are outdated, for subscriptions with the policy latest_per_key(attribute).
+"""Finds the queued notifications that are superseded under the policy latest_per_key(attribute).
 
-For each such subscription and each value of its attribute, the newest notification has a *claim*; the next one with the
-same value takes it over. A notification that has lost all its claims is outdated: for each of its subscriptions a newer
-one with the same value waits behind it. So a notification for two subscriptions stays until both have a newer one.
+For each such subscription and each value of its attribute, the newest notification holds a *claim*. The next
+notification with the same value takes the claim over. A notification that has lost all its claims is superseded, so one
+that matches two subscriptions stays queued until both have a newer one.
 
-Values are the same if they are equal as numbers (1 and 1.0 are, 2**53 + 1 and 2.0**53 are not), or are the same
-bool, or the same string byte for byte; null is a value of its own, and so is an absent attribute. True is not 1.
+Numbers are compared by value (1 equals 1.0, but 2**53 + 1 differs from 2.0**53), and strings byte by byte. True differs
+from 1. Null and a missing attribute are each a value of their own.
 
-The claims on one value are kept as columns of subscription numbers, which partition the subscriptions that have
-claims on it: so a value that waits costs four bytes a claim, whoever it is that subscribes ten thousand times.
+The claims on one value are stored as disjoint columns of subscription numbers. A claim therefore costs four bytes, even
+for a client with ten thousand subscriptions.
 """
 
 from __future__ import annotations
@@ -23,13 +23,15 @@ import msgspec
 from cluster.wire.columns import UINT32, pack, unpack
 
 Key = tuple[str, Any]
-"""An attribute and a value as `same_value` returns it."""
+"""An attribute name, and its value as normalised by `same_value`."""
 Claims = list[tuple[Key, bytes]]
-"""Keys, each with the numbers of the subscriptions that go by its attribute; an attribute comes once."""
+"""One key per attribute, each with the packed numbers of the subscriptions that conflate by that attribute."""
 
 READERS_PER_CLIENT = 4
-"""A client that goes by more attributes than this has its publications decoded whole. A reader is a class of its own,
-some 100 µs and 3 kB; it takes 0.36 µs of six attributes, the whole 0.79."""
+"""The maximum number of single-attribute decoders per client; further attributes need a full decode.
+
+Building a decoder costs about 100 µs and 3 kB. It reads one of six attributes in 0.36 µs; a full decode takes 0.79 µs.
+"""
 
 _ABSENT = ("absent",)
 _NULL = ("null",)
@@ -38,9 +40,9 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 def same_value(value: Any) -> Any:
-    """Return what is equal for values that count as the same, and for no others."""
+    """Normalise an attribute value, so that results are equal exactly if the values count as the same key."""
     if isinstance(value, str):
-        return value.encode()  # no string equals a number; and as bytes it never takes more room than it came in
+        return value.encode()  # bytes equal no number, and take no more memory than the encoded string
     if isinstance(value, bool):
         return _BOOLS[value]
     if value is None:
@@ -50,9 +52,9 @@ def same_value(value: Any) -> Any:
 
 @lru_cache(maxsize=256)
 def reader_of(attribute: str) -> Callable[[bytes], Any]:
-    """Return a function from a publication's bytes to the attribute's value, UNSET where it is absent.
+    """Return a function that decodes one attribute from a publication's payload, or returns UNSET if it is missing.
 
-    It skips the other attributes without making objects of them. Of a name that comes twice the last one counts.
+    The function skips the other attributes without creating objects. If the name occurs twice, the last value wins.
     """
     try:
         kind = msgspec.defstruct("Read", [("value", Any, msgspec.UNSET)], rename={"value": attribute}, gc=False)
@@ -73,7 +75,7 @@ class KeyAttributes:
         return bool(self._of)
 
     def set(self, number: int, attribute: str | None) -> None:
-        """Remember the attribute that the subscription's policy names; None if it names none."""
+        """Set the attribute that a subscription conflates by; None if its policy is not latest_per_key."""
         if attribute is None:
             self._of.pop(number, None)
             return
@@ -82,13 +84,13 @@ class KeyAttributes:
             self._readers[attribute] = reader_of(attribute)
 
     def keep(self, live: Callable[[int], bool]) -> None:
-        """Forget subscriptions that are not live."""
+        """Remove the entries of closed subscriptions."""
         self._of = {number: attribute for number, attribute in self._of.items() if live(number)}
         used = set(self._of.values())
         self._readers = {attribute: reader for attribute, reader in self._readers.items() if attribute in used}
 
     def claims(self, numbers: bytes, publication: bytes) -> Claims:
-        """Return the claims of a notification with these bytes for these subscriptions."""
+        """Return the claims of a notification, given its packed subscription numbers and its payload."""
         groups: dict[str, list[int]] = {}
         for number in unpack(UINT32, numbers):
             attribute = self._of.get(number)
@@ -109,17 +111,20 @@ class _Claim:
 
 
 class Newest:
-    """The claims of what waits. Items are the caller's numbers. Cost: O(claims of the item, and on its values)."""
+    """The claims of all queued notifications, which the caller identifies by item numbers.
+
+    Each operation is linear in the item's claims and in the existing claims on the same values.
+    """
 
     def __init__(self) -> None:
         self._claims: dict[Key, list[_Claim]] = {}
-        self._keys: dict[int, list[Key]] = {}  # item -> where it has claims left, none of them twice
+        self._keys: dict[int, list[Key]] = {}  # item -> the distinct keys on which it still holds claims
 
     def __len__(self) -> int:
         return len(self._keys)
 
     def outdate(self, claims: Claims) -> list[int]:
-        """Take these claims, for a new item, from the items that have them. Return the items that have none left."""
+        """Revoke these claims from their current holders, and return the items that have no claim left."""
         outdated = []
         for key, numbers in claims:
             before = self._claims.get(key)
@@ -145,13 +150,13 @@ class Newest:
         return outdated
 
     def add(self, item: int, claims: Claims) -> None:
-        """Enter a new item, after `outdate` of its claims."""
+        """Record the claims of a new item. Call `outdate` with the same claims first."""
         self._keys[item] = [key for key, _ in claims]
         for key, numbers in claims:
             self._claims.setdefault(key, []).append(_Claim(numbers, item))
 
     def remove(self, item: int) -> None:
-        """The item waits no more. Nothing happens where it has no claims."""
+        """Delete the claims, if any, of an item that has left the queue."""
         for key in self._keys.pop(item, ()):
             left = [claim for claim in self._claims[key] if claim.item != item]
             if left:
@@ -160,12 +165,11 @@ class Newest:
                 del self._claims[key]
 
     def clear(self) -> None:
-        """Forget everything."""
         self._claims.clear()
         self._keys.clear()
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. Slow; for tests."""
         keys: dict[int, list[Key]] = {}
         for key, claims in self._claims.items():
             assert claims, f"an empty list for {key}"

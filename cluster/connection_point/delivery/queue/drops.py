@@ -1,4 +1,4 @@
-"""Notifications that a client's queue has dropped: counted for operators and for the client, by reason."""
+"""Counts the notifications that a client's queue has dropped, by reason, for metrics and for the client."""
 
 from __future__ import annotations
 
@@ -14,36 +14,35 @@ from cluster.wire import columns
 from cluster.wire.columns import UINT32
 
 FEW_BYTES = 400
-"""Up to so many bytes, subscription numbers are looked at one by one: a vector operation takes about 20 µs at least."""
+"""Columns of subscription numbers up to this size are processed in plain Python; numpy takes at least 20 µs."""
 NOTHING: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 @dataclass(slots=True)
 class Drops:
-    """Notifications dropped for one reason since the last report, and of which subscriptions (number -> how many)."""
+    """The notifications dropped for one reason since the last report to the client."""
 
     notifications: int = 0
     counts: dict[int, int] = field(default_factory=dict)
+    """The number of drops by subscription number."""
 
 
 class DropLog:
-    """What one queue has dropped.
-
-    total: how many in all. on_drop: called with the reason and the notifications whenever some are dropped.
-    """
+    """The drops of one queue."""
 
     def __init__(self) -> None:
         self._unreported: dict[str, Drops] = {}
         self._uncounted: dict[str, int] = {}
         self.total = 0
         self.on_drop: Callable[[str, Chunk], None] | None = None
+        """A callback that receives the reason and the notifications of every drop."""
 
     def __bool__(self) -> bool:
-        """Tell whether the client is to be told of something."""
+        """Return whether there are drops to report to the client."""
         return bool(self._unreported)
 
     def add(self, lost: Chunk, reason: str) -> None:
-        """Note that these notifications are dropped."""
+        """Record dropped notifications."""
         drops = self._unreported.get(reason)
         if drops is None:
             drops = self._unreported[reason] = Drops()
@@ -62,13 +61,13 @@ class DropLog:
             self.on_drop(reason, lost)
 
     def take_counts(self) -> Mapping[str, int]:
-        """Return how many were dropped since the last call, by reason."""
+        """Return the number of drops since the last call, by reason, for the metrics."""
         if not self._uncounted:
             return NOTHING
         dropped, self._uncounted = self._uncounted, {}
         return dropped
 
     def take(self) -> dict[str, Drops]:
-        """Return what the client is to be told, by reason, once."""
+        """Return the drops since the last call, by reason, for the report to the client."""
         drops, self._unreported = self._unreported, {}
         return drops

@@ -1,47 +1,43 @@
-"""A client's credit: how many notifications may be written to it now.
+"""Flow control towards a client: how many notifications may be sent now.
 
-What was sent and not yet consumed is in flight. It is limited by the window that the client has asked for, and in
-bytes; one notification may go over the limit of bytes.
+A notification is in flight from when it is sent until the client reports it consumed. The client's receive window
+limits their number, and a byte limit their size. One notification may exceed the byte limit.
 """
 
 from __future__ import annotations
 
 
 class Flight:
-    """What is in flight to one client.
-
-    sent, consumed: notifications since the session began, as the client counts them too.
-    _batches:      what is in flight: how many were sent up to and with each portion, and its bytes.
-    """
+    """The notifications in flight to one client. `sent` and `consumed` count from the start of the session."""
 
     def __init__(self, window: int, limit_bytes: int) -> None:
         self._window = window
         self._limit_bytes = limit_bytes
         self.sent = 0
         self.consumed = 0
-        self._batches: list[tuple[int, int]] = []  # an empty deque would take 760 bytes of each connection
+        self._batches: list[tuple[int, int]] = []  # (`sent` after the batch, bytes); a deque would cost 760 bytes
         self._bytes = 0
 
     @property
     def credit(self) -> int:
-        """How many more may be in flight; 0 while their bytes are at the limit."""
+        """The number of further notifications that may be sent; 0 while the byte limit is reached."""
         if self._batches and self._bytes >= self._limit_bytes:
             return 0
         return max(self._window - (self.sent - self.consumed), 0)
 
     @property
     def free_bytes(self) -> int:
-        """How many more bytes fit within the limit; negative if it is exceeded."""
+        """The bytes left under the in-flight limit; negative if it is exceeded."""
         return self._limit_bytes - self._bytes
 
     def add(self, count: int, size: int) -> None:
-        """Count notifications as sent. size: their bytes."""
+        """Record that `count` notifications with a total of `size` bytes were sent."""
         self.sent += count
         self._batches.append((self.sent, size))
         self._bytes += size
 
     def consume(self, count: int) -> bool:
-        """The client has taken `count` notifications in all. Returns False if that is impossible."""
+        """Record that the client has consumed `count` notifications in total. Return False if that is out of range."""
         if not self.consumed <= count <= self.sent:
             return False
         self.consumed = count

@@ -1,32 +1,31 @@
-"""The queue of one subscriber: its notifications in order, its credit, and what happens when it does not keep up.
+"""The in-memory notification queue of one subscriber, with flow control and the policies for slow consumers.
 
 A notification is *queued*, then *sent* (written to the socket), then *consumed* (the client reports that the
-application took it). What is sent and not consumed is in flight, limited by the client's window and in bytes; the rest
-waits in the queue. The queue has a limit in notifications and bytes. If it is reached, the policy of the subscription
-that a notification matches decides (`language/queue_policy.py`):
+application took it). The client's window and a byte limit bound the notifications that are sent but not consumed; the
+others stay queued. The queue is limited in count and bytes. At the limit, the policy of the matching subscription
+applies (`language/queue_policy.py`):
 
-    block             The notification is queued all the same, but its publisher gets no acknowledgement until the queue
-                      `admits` it. So a slow subscriber slows down the publishers that it listens to, and nobody else;
-                      their windows limit how much can be queued beyond the limit.
-    drop_oldest       The notification is queued, and the oldest ones that may be dropped are.
-    drop_newest       The notification is dropped. What is queued stays.
-    latest_per_key    The notification replaces a queued one with the same value of the attribute (`conflation.py`),
-                      also if the queue is not full. If the queue is still over its limit, it is treated as with
-                      drop_oldest.
-    disconnect        If there is no room even after everything that may be dropped is gone, the client's session ends.
+    block             The notification is queued, but its publisher is not acknowledged until the queue `admits` it.
+                      A slow subscriber therefore slows down only the publishers that it receives from, and their
+                      windows bound how far the queue can exceed its limit.
+    drop_oldest       The notification is queued, and the oldest droppable notifications are dropped.
+    drop_newest       The new notification is dropped.
+    latest_per_key    The notification replaces a queued one with the same attribute value (`conflation.py`), even if
+                      the queue is not full. If the queue is still over its limit, drop_oldest applies.
+    disconnect        The session ends if the notification does not fit after all droppable ones were dropped.
 
-A publication is one notification, however many of the client's subscriptions it matches. The strictest of their
-policies decides; from the least strict on: latest_per_key, drop_oldest, drop_newest, block, disconnect. So a
-notification is dropped only if all its subscriptions allow for loss, it is replaced only if there is a newer one for
-each of them, and it delays its publisher only if one of them blocks.
+A publication becomes one notification, however many of the client's subscriptions it matches, and the strictest of
+their policies applies. In ascending strictness: latest_per_key, drop_oldest, drop_newest, block, disconnect. So a
+notification is dropped only if all its subscriptions allow loss, is replaced only if each has a newer one, and delays
+its publisher only if one of them blocks.
 
-Each drop is counted once with its reason, and once for every subscription that the notification matches. If one with
-latest_per_key is dropped because of the limit, and not for a newer one, the reason is drop_oldest.
+Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
+is dropped because of the limit, rather than replaced, counts as drop_oldest.
 
-Policies are applied (`settle`) after everything that fits in flight has been taken, so a client that keeps up never
-meets them, however much comes at once. If the queue is full and the client has no credit, they are applied at once, so
-that no publisher waits for a notification that will be dropped. A new policy of a subscription holds for what comes
-after it. What waits for a subscription that is closed is removed (`keep`), and does not count as dropped.
+`settle` applies the policies after `take` has sent everything that the credit allows, so a burst never triggers them
+for a client that keeps up. If the queue is full and the client has no credit, `push` applies them at once, so that no
+publisher waits for a notification that will be dropped. A changed policy applies to later notifications. `keep` removes
+the notifications of closed subscriptions without counting them as drops.
 """
 
 from __future__ import annotations
@@ -58,10 +57,10 @@ from cluster.wire.columns import UINT32, Column
 __all__ = ["REASONS", "Chunk", "Outbox", "Position"]
 
 REASONS = (DROP_OLDEST, DROP_NEWEST, LATEST_PER_KEY)
-"""Why something was dropped."""
+"""The reasons for which an outbox drops notifications."""
 
 STRICTNESS = {LATEST_PER_KEY: -3, DROP_OLDEST: -2, DROP_NEWEST: -1, BLOCK: 0, DISCONNECT: 1}
-"""The greatest decides. block has 0, so that an array by subscription number can grow with zeros."""
+"""The rank of each policy; the highest applies. block is 0, so that an array of ranks can grow by zero-filling."""
 _LATEST: Final = -3
 _OLDEST: Final = -2
 _NEWEST: Final = -1
@@ -69,28 +68,32 @@ _BLOCK: Final = 0
 _DISCONNECT: Final = 1
 
 RUN_NAME_BYTES = 160
-"""The most that naming a run takes in a frame."""
+"""The maximum size of a run's name in a frame."""
 
 
 @dataclass(slots=True, eq=False)
 class _QueuedStretch:
-    """Notifications that follow each other in the queue and have the same strictness; with latest_per_key, just one.
-
-    position: of their push. number: in the order of the queue. beyond: they are beyond the limit, and not admitted yet.
-    """
+    """Consecutive queued notifications with the same policy. Under latest_per_key, always a single notification."""
 
     position: Position
+    """The position that `push` returned for these notifications."""
     chunk: Chunk
     strictness: int = _BLOCK
     number: int = 0
+    """The entry's sequence number in the queue."""
     beyond: bool = False
+    """Whether the entry is beyond the queue's limit, so that its publisher has to wait."""
 
 
 class Outbox(SessionQueue):
-    """The queue of one subscriber.
+    """The in-memory queue of one subscriber. A position counts the calls of `push`.
 
-    queue_messages and queue_bytes bound what waits (but for block, see `admits`);
-    window and flight_bytes what is in flight; frame_bytes a Notify frame's columns and payload.
+    Args:
+        window: The maximum number of notifications in flight.
+        flight_bytes: The maximum bytes in flight.
+        queue_messages: The maximum number of queued notifications. The block policy can exceed it; see `admits`.
+        queue_bytes: The same limit in bytes.
+        frame_bytes: The maximum size of a Notify frame.
     """
 
     def __init__(
@@ -98,21 +101,21 @@ class Outbox(SessionQueue):
     ) -> None:
         self._queue_messages = queue_messages
         self._queue_bytes = queue_bytes
-        # A frame must fit with its runs' names; half the limit leaves room for the worst of them.
+        # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self._pushed = Position(0)
         self._numbered = 0
-        # Settled and waiting, in order, by number; those of them that may be dropped.
+        # Entries to which the policies were applied, in order, and the droppable subset.
         self._queue: OrderedDict[int, _QueuedStretch] = OrderedDict()
         self._droppable: OrderedDict[int, _QueuedStretch] = OrderedDict()
-        self._messages = self._bytes = 0  # notifications and bytes in _queue
-        # The end of _queue that is beyond the limit, all of it block; its notifications and bytes.
+        self._messages = self._bytes = 0  # totals of _queue
+        # The tail of _queue that exceeds the limit and blocks publishers, with its totals.
         self._beyond: deque[_QueuedStretch] = deque()
         self._beyond_messages = self._beyond_bytes = 0
-        self._fresh: deque[_QueuedStretch] = deque()  # pushed, not settled
+        self._fresh: deque[_QueuedStretch] = deque()  # pushed, but the policies are not applied yet
         self._fresh_messages = self._fresh_bytes = 0
         self.flight = Flight(window, flight_bytes)
-        # What was pushed up to this position goes through the sieve before it is sent; this entry has.
+        # Entries up to _sifted_upto must pass the sieve before they are sent. _sifted is the last that did.
         self._sieve: Callable[[Chunk], Chunk] | None = None
         self._sifted_upto = Position(0)
         self._sifted: _QueuedStretch | None = None
@@ -122,12 +125,10 @@ class Outbox(SessionQueue):
         self._newest = Newest()
         self.drops = DropLog()
         self.overflowed = False
-        """Whether a notification for a subscription with policy disconnect did not fit, so that the session must
-        end."""
+        """Whether a notification with the disconnect policy did not fit, so that the session must end."""
 
     @property
     def queued(self) -> int:
-        """Notifications that wait."""
         return self._messages + self._fresh_messages
 
     @property
@@ -136,11 +137,11 @@ class Outbox(SessionQueue):
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that they cost to keep, as `Chunk.size`."""
+        """The total `Chunk.size` of the queued notifications."""
         return self._bytes + self._fresh_bytes
 
     def set_policy(self, number: int, policy: Policy) -> None:
-        """Remember the policy of a subscription; it holds for what comes from now on."""
+        """Set the policy that applies to a subscription's future notifications."""
         strictness = STRICTNESS[policy.name]
         self._attributes.set(number, policy.attribute)
         if strictness != _BLOCK:
@@ -152,10 +153,7 @@ class Outbox(SessionQueue):
     # Queue --------------------------------------------------------------------------------------------------------
 
     def push(self, chunk: Chunk) -> Position:
-        """Queue some notifications; ask `admits` about the position returned.
-
-        The policies wait for `settle`, but for a full queue of which nothing may be written.
-        """
+        """Append notifications. The policies apply in `settle`, or at once if the queue is full and has no credit."""
         self._pushed = Position(self._pushed + 1)
         self._fresh.append(_QueuedStretch(self._pushed, chunk))
         self._fresh_messages += len(chunk)
@@ -165,7 +163,7 @@ class Outbox(SessionQueue):
         return self._pushed
 
     def _fits(self) -> bool:
-        """Tell whether everything that waits is within the limit, what is not settled included."""
+        """Return whether the whole queue, including newly pushed notifications, is within the limits."""
         return (
             self._messages + self._fresh_messages <= self._queue_messages
             and self._bytes + self._fresh_bytes <= self._queue_bytes
@@ -173,13 +171,12 @@ class Outbox(SessionQueue):
 
     @property
     def last(self) -> Position:
-        """The position behind everything that was pushed so far."""
         return self._pushed
 
     def admits(self, position: Position) -> bool:
-        """Tell whether everything pushed up to the position is gone or lies within the queue's limit.
+        """Return whether every notification up to the position has left the queue or is within its limit.
 
-        What is not settled counts in full; once admitted, a position stays so.
+        Notifications to which no policy was applied yet count in full. An admitted position stays admitted.
         """
         if self._fits():
             return True
@@ -187,7 +184,7 @@ class Outbox(SessionQueue):
         return first is None or position < first.position
 
     def settle(self) -> Mapping[str, int]:
-        """Apply the policies to what was pushed; call after `take`. Return how many were dropped, by reason."""
+        """Apply the policies to newly pushed notifications, and return the drop counts by reason. Call after `take`."""
         if self._fresh:
             self._take_in()
         elif self._beyond:
@@ -195,7 +192,7 @@ class Outbox(SessionQueue):
         return self.drops.take_counts()
 
     def _take_in(self) -> None:
-        """Settle what was pushed."""
+        """Apply the policies to all newly pushed notifications."""
         while self._fresh:
             entry = self._fresh.popleft()
             self._fresh_messages -= len(entry.chunk)
@@ -213,8 +210,7 @@ class Outbox(SessionQueue):
         return self._messages > self._queue_messages or self._bytes > self._queue_bytes
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
-        """Cut the chunk where the strictness changes; what goes by an attribute, which the last value says, comes
-        one by one."""
+        """Split a chunk into (strictness, part, whether it conflates). A conflating part has one notification."""
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
@@ -245,7 +241,7 @@ class Outbox(SessionQueue):
                 yield int(strictness[first]), part, False
 
     def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
-        """Take in what comes, or not, as its policy says."""
+        """Queue or drop an entry according to its policy."""
         if entry.strictness == _NEWEST:
             fitting = self._fitting_in(entry.chunk)
             if fitting is None:
@@ -261,14 +257,14 @@ class Outbox(SessionQueue):
             self._newest.add(entry.number, claims)
         while self._droppable and self._over():
             self._drop_oldest()
-        # What is over now is so by what may not be dropped; so it is at the end, unless it is gone itself.
+        # Nothing droppable is left, so any excess is at the tail, unless this entry was itself dropped.
         if self._over() and entry.number in self._queue:
             if entry.strictness == _DISCONNECT:
                 self.overflowed = True
             self._set_beyond(entry)
 
     def _fitting_in(self, chunk: Chunk) -> Chunk | None:
-        """Return those that fit into the queue, each after those before it, None if none does; count the others."""
+        """Drop the notifications that do not fit into the queue, and return the others, or None if none fits."""
         messages, size = self._queue_messages - self._messages, self._queue_bytes - self._bytes
         if len(chunk) <= messages and chunk.size <= size:
             return chunk
@@ -287,7 +283,7 @@ class Outbox(SessionQueue):
         return chunk.select(np.flatnonzero(fits)) if fits.any() else None
 
     def _drop_oldest(self) -> None:
-        """Drop of the oldest entry that may go as many as it takes, or all."""
+        """Drop as many notifications from the oldest droppable entry as the limits require."""
         entry = next(iter(self._droppable.values()))
         chunk = entry.chunk
         count = len(chunk)
@@ -303,10 +299,11 @@ class Outbox(SessionQueue):
             self.drops.add(chunk.select(np.arange(excess)), DROP_OLDEST)
 
     def keep(self, live: Column) -> None:
-        """Remove what waits for subscriptions that are not `live` (a mask by number): nobody wants it any more.
+        """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number.
 
-        What is left follows the policies that are left, as if it came anew. What was within the limit stays so, as
-        there is less before it; what waited beyond it for a subscription with block does so no more without that one.
+        The remaining notifications are queued again under the policies of their remaining subscriptions. Admitted
+        notifications stay admitted, and a notification stops blocking its publisher once no blocking subscription is
+        left.
         """
         self._attributes.keep(lambda number: number < len(live) and bool(live[number]))
         for entry in self._fresh:
@@ -328,7 +325,7 @@ class Outbox(SessionQueue):
                 for strictness, part, conflating in self._alike(chunk):
                     self._arrive(_QueuedStretch(entry.position, part, strictness), conflating)
 
-    # The queue's books --------------------------------------------------------------------------------------------
+    # Accounting -------------------------------------------------------------------------------------------------------
 
     def _append(self, entry: _QueuedStretch) -> None:
         self._numbered += 1
@@ -340,7 +337,6 @@ class Outbox(SessionQueue):
         self._bytes += entry.chunk.size
 
     def _remove(self, entry: _QueuedStretch) -> None:
-        """Take the entry out of the queue."""
         del self._queue[entry.number]
         self._droppable.pop(entry.number, None)
         if entry.strictness == _LATEST:
@@ -348,12 +344,12 @@ class Outbox(SessionQueue):
         self._messages -= len(entry.chunk)
         self._bytes -= entry.chunk.size
         if entry.beyond:
-            # Only the first of them: they go in order, and none may be dropped.
+            # Entries beyond the limit cannot be dropped, so they leave in order.
             assert self._beyond[0] is entry, "what is beyond the limit leaves in order"
             self._set_admitted()
 
     def _replace(self, entry: _QueuedStretch, rest: Chunk) -> None:
-        """Leave only the rest of the entry, which stands at the head of the queue or may be dropped."""
+        """Shrink an entry to `rest`. The entry must be droppable or at the head of the queue."""
         if entry.beyond:
             self._beyond_messages -= len(entry.chunk) - len(rest)
             self._beyond_bytes -= entry.chunk.size - rest.size
@@ -374,7 +370,7 @@ class Outbox(SessionQueue):
         self._beyond_bytes -= entry.chunk.size
 
     def _advance(self) -> None:
-        """Admit what has come within the limit."""
+        """Admit the entries that are now within the limit."""
         while self._beyond:
             first = self._beyond[0].chunk
             messages = self._messages - self._beyond_messages + len(first)
@@ -384,29 +380,28 @@ class Outbox(SessionQueue):
             self._set_admitted()
 
     def waiting(self) -> list[Chunk]:
-        """Return what waits, in order."""
+        """Return the queued chunks in order."""
         return [entry.chunk for entry in (*self._queue.values(), *self._fresh)]
 
-    # To the client ------------------------------------------------------------------------------------------------
+    # Sending ----------------------------------------------------------------------------------------------------------
 
     def has_credit(self) -> bool:
-        """Tell whether anything may be written now."""
         return self.flight.credit > 0
 
     def consume(self, upto: int) -> bool:
         return self.flight.consume(upto)
 
     def take(self) -> list[Chunk]:
-        """Return what may be written now, as chunks that fit one frame each; they count as sent."""
+        """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent."""
         if self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
-            # A client that keeps up: all of it at once. One frame costs both ends less than one for each push.
+            # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
             chunk = joined([entry.chunk for entry in self._fresh])
             self.flight.add(self._fresh_messages, self._fresh_bytes)
             self._fresh.clear()
             self._fresh_messages = self._fresh_bytes = 0
             return [chunk]
         groups: list[list[Chunk]] = []
-        group_size: int | None = None  # of the last group; None if nothing may join it
+        group_size: int | None = None  # bytes of the last group; None if it cannot be extended
         while self._queue or self._fresh:
             credit = self.flight.credit
             if credit <= 0:
@@ -424,7 +419,7 @@ class Outbox(SessionQueue):
                 chunk = chunk.select(np.arange(count))
             self._leave(entry, rest)
             self.flight.add(len(chunk), chunk.size)
-            alone = entry.strictness != _LATEST  # those come one by one
+            alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged
             alike = bool(groups) and bool(chunk.facts) is bool(groups[-1][0].facts)
             if group_size is not None and alike and not alone and group_size + chunk.size <= self._frame_bytes:
                 groups[-1].append(chunk)
@@ -436,7 +431,7 @@ class Outbox(SessionQueue):
         return [joined(group) for group in groups]
 
     def _fits_one_frame(self) -> bool:
-        """Return whether everything that is not settled may be sent now, and in one frame."""
+        """Return whether all newly pushed notifications fit into the client's credit and into one frame."""
         size = self._fresh_bytes
         if self._fresh_messages > self.flight.credit or size > self._frame_bytes:
             return False
@@ -450,13 +445,13 @@ class Outbox(SessionQueue):
         return size <= self.flight.free_bytes and RUN_NAME_BYTES * runs <= self._frame_bytes
 
     def sift(self, sieve: Callable[[Chunk], Chunk] | None) -> None:
-        """Pass what waits now through this function before it is sent; what it leaves out is not sent, nor counted."""
+        """Filter the currently queued notifications through `sieve` before sending. Removed ones are not drops."""
         self._sieve, self._sifted_upto, self._sifted = sieve, self._pushed, None
 
     def _sift(self, entry: _QueuedStretch, sieve: Callable[[Chunk], Chunk]) -> bool:
-        """Pass the first entry through the sieve; tell whether something of it is left."""
+        """Pass the head entry through the sieve, and return whether any of its notifications remain."""
         if entry.position > self._sifted_upto:
-            self._sieve = None  # all that was before it has gone
+            self._sieve = None  # every entry that needed the sieve has left the queue
         elif entry is not self._sifted:
             rest = sieve(entry.chunk)
             if len(rest) < len(entry.chunk):
@@ -466,7 +461,7 @@ class Outbox(SessionQueue):
         return True
 
     def _leave(self, entry: _QueuedStretch, rest: Chunk | None) -> None:
-        """The first entry is sent, but for the rest."""
+        """Remove the head entry from the queue, except for `rest`."""
         if self._queue:
             if rest is None:
                 self._remove(entry)
@@ -487,7 +482,7 @@ class Outbox(SessionQueue):
     # Tests -------------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. Slow; for tests."""
         entries = list(self._queue.values())
         assert [entry.number for entry in entries] == list(self._queue) == sorted(self._queue)
         assert self._messages == sum(len(entry.chunk) for entry in entries)

@@ -1,8 +1,7 @@
-"""What a connection point remembers of the last deliveries, so that it can tell what became of one. Bounded.
+"""A bounded history of recent deliveries and drops, with which `kittiwake why` traces a notification.
 
-Notifications are remembered as the columns they came in, without their payload: nothing is copied, looked through or
-decoded before somebody asks. What is older than the bounds is forgotten, whoever it was for: a connection point with
-many notifications remembers a shorter time.
+The history keeps references to the notifications' columns, without payloads. Nothing is copied, searched or decoded
+until an operator asks. All clients share the limits, so a busy connection point covers a shorter time.
 """
 
 from __future__ import annotations
@@ -16,44 +15,44 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.wire import columns
 
 BYTES = 8 << 20
-"""Of the columns of what was sent, and as much again of what was dropped: about 400,000 notifications, or 19,000 if
-they come one by one."""
+"""The memory limit for the history of sent notifications, and again for that of dropped ones.
+
+It holds about 400,000 batched notifications, or 19,000 single ones.
+"""
 FRAMES = 4096
-"""Publish frames, over all publishers; and as many publications that were rejected."""
+"""The number of accepted Publish frames, and of rejected publications, that the history keeps."""
 CHUNK_BYTES = 420
-"""What a chunk costs beyond its columns, about: nine objects and the tuple that holds them."""
+"""The approximate memory overhead of a chunk in the history: nine objects and a tuple."""
 RUN_BYTES = 200
-"""What each further run of a chunk costs, about. Every reading of a device is a run."""
+"""The approximate memory overhead of each further run in a chunk. Every single reading of a device is a run."""
 
 Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
-"""runs, run, sequence, matches and numbers, as of a chunk."""
+"""The `runs`, `run`, `sequence`, `matches` and `numbers` columns of a chunk."""
 
 Kept = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
-"""Notifications of one session: the session, how many it was sent in all with these (0 if they were dropped), why they
-were dropped, bytes, and the columns. A plain tuple: one with names takes twice the time to make."""
+"""A history entry: session, its sent count after this chunk (0 if dropped), drop reason, bytes, and the columns.
+
+This is a plain tuple because a named tuple takes twice as long to create.
+"""
 _SIZE: Final = 3
 _SEQUENCE: Final = 6
 
 
 class RememberedNotification(NamedTuple):
-    """A notification that is remembered.
-
-    place:    among all that the session was sent, from 1; 0 if it was dropped. reason: why it was dropped, or "".
-    taken_us: when a connection point took the publication in, microseconds since 1970.
-    numbers:  the client's numbers of the subscriptions that it was for.
-    """
+    """A notification found in the history."""
 
     place: int
+    """Its ordinal among the notifications sent to the session, from 1; 0 if it was dropped."""
     reason: str
+    """Why the notification was dropped; empty if it was sent."""
     taken_us: int
+    """When a connection point accepted the publication, in microseconds since 1970."""
     numbers: list[int]
+    """The numbers of the subscriptions that it matched."""
 
 
 class Recent:
-    """The last notifications sent and dropped, frames taken in and publications rejected, of one connection point.
-
-    limit: bytes, as BYTES.
-    """
+    """One connection point's history of sent and dropped notifications, and of accepted and rejected publications."""
 
     def __init__(self, limit: int = BYTES) -> None:
         self._limit = limit
@@ -61,19 +60,19 @@ class Recent:
         self._sent_bytes = 0
         self._dropped: deque[Kept] = deque()
         self._dropped_bytes = 0
-        # (publisher, first sequence, last sequence, when it was taken in)
+        # (publisher, first sequence, last sequence, time of acceptance)
         self._taken: deque[tuple[str, int, int, int]] = deque(maxlen=FRAMES)
         self._rejected: deque[tuple[str, int, str]] = deque(maxlen=FRAMES)
 
     @property
     def held_bytes(self) -> int:
-        """What is remembered of notifications, in bytes; at most twice the limit, and a chunk each."""
+        """The memory that the notification history uses, at most about twice `limit`."""
         return self._sent_bytes + self._dropped_bytes
 
     def sent(self, session: int, before: int, chunks: list[Chunk]) -> None:
-        """Remember notifications that were written to a client's socket. before: how many it was sent before them.
+        """Record notifications that were sent to a client, which had been sent `before` notifications until then.
 
-        Cost: less than a microsecond a chunk, whatever it holds.
+        This takes less than a microsecond per chunk, regardless of its size.
         """
         keep = self._sent.append
         for chunk in chunks:
@@ -86,7 +85,7 @@ class Recent:
             self._sent_bytes -= self._sent.popleft()[_SIZE]
 
     def dropped(self, session: int, reason: str, chunk: Chunk) -> None:
-        """Remember notifications that were dropped, and why."""
+        """Record dropped notifications with the reason."""
         size = CHUNK_BYTES + RUN_BYTES * (len(chunk.runs) - 1) + 4 * len(chunk.run) + len(chunk.numbers)
         self._dropped.append((session, 0, reason, size, *columns_of(chunk)))
         self._dropped_bytes += size
@@ -94,19 +93,19 @@ class Recent:
             self._dropped_bytes -= self._dropped.popleft()[_SIZE]
 
     def watcher(self, session: int) -> Watcher:
-        """Return what is to be told of the session's drops."""
+        """Return a callback for `DropLog.on_drop` that records the session's drops."""
         return Watcher(self, session)
 
     def taken(self, publisher: str, first: int, last: int, now_us: int) -> None:
-        """Remember when a frame of publications was taken in."""
+        """Record when a Publish frame was accepted."""
         self._taken.append((publisher, first, last, now_us))
 
     def rejected(self, publisher: str, rejected: list[tuple[int, str]]) -> None:
-        """Remember publications that the matchers have rejected, as (sequence, reason)."""
+        """Record publications that the matchers have rejected, given as (sequence, reason)."""
         self._rejected.extend((publisher, sequence, reason) for sequence, reason in rejected[-FRAMES:])
 
     def find(self, session: int, publisher: str, sequence: int) -> RememberedNotification | None:
-        """Return the newest notification of this publication to this session, None if none is remembered."""
+        """Return the session's newest notification of this publication, or None if the history has none."""
         needle = sequence.to_bytes(8, "little")
         for memory in (self._sent, self._dropped):
             for kept in reversed(memory):
@@ -120,7 +119,7 @@ class Recent:
         return None
 
     def drops(self, session: int, number: int) -> dict[str, int]:
-        """Return how many notifications of a subscription were dropped of late, by reason."""
+        """Return the number of a subscription's recently dropped notifications, by reason."""
         counts: Counter[str] = Counter()
         for owner, _, reason, _, _, _, _, _, numbers in self._dropped:
             if owner == session:
@@ -128,14 +127,14 @@ class Recent:
         return {reason: count for reason, count in sorted(counts.items()) if count}
 
     def taken_us(self, publisher: str, sequence: int) -> int | None:
-        """Return when the publication was taken in here, microseconds since 1970; None if that is not remembered."""
+        """Return when the publication was accepted here, in microseconds since 1970; None if not in the history."""
         for name, first, last, now_us in reversed(self._taken):
             if first <= sequence <= last and name == publisher:
                 return now_us
         return None
 
     def rejection(self, publisher: str, sequence: int) -> str | None:
-        """Return why the publication was refused; None if it was not, as far as is remembered."""
+        """Return why the publication was rejected, or None if the history has no rejection of it."""
         for name, rejected, reason in reversed(self._rejected):
             if rejected == sequence and name == publisher:
                 return reason
@@ -144,26 +143,25 @@ class Recent:
 
 @dataclass(frozen=True, slots=True)
 class Watcher:
-    """Passes on what one session's queue drops."""
+    """A callback that records one session's drops in the history."""
 
     recent: Recent
     session: int
 
     def __call__(self, reason: str, chunk: Chunk) -> None:
-        """See Recent.dropped."""
         self.recent.dropped(self.session, reason, chunk)
 
 
 def columns_of(chunk: Chunk) -> Columns:
-    """Return what is looked at, without the payload."""
+    """Return the columns of a chunk that the history searches."""
     return chunk.runs, chunk.run, chunk.sequence, chunk.matches, chunk.numbers
 
 
 def look(kept: Columns, publisher: str, sequence: int) -> tuple[int, int, list[int]] | None:
-    """Return the place of the last notification of this publication, when it was taken in, and the subscriptions."""
+    """Find a publication's last notification in the columns; return its index, timestamp and subscription numbers."""
     runs, run, sequences, matches, numbers = kept
     if sequence.to_bytes(8, "little") not in sequences:
-        return None  # at a small part of the cost of what follows
+        return None  # a cheap check that avoids unpacking the columns
     of = columns.unpack(columns.UINT32, run)
     places = columns.unpack(columns.UINT64, sequences)
     for place in range(len(places) - 1, -1, -1):
