@@ -1,6 +1,6 @@
-"""The command `kittiwake`: which commands there are, by what they are used for.
+"""The `kittiwake` command and its subcommands, grouped by purpose.
 
-A command's module is imported when that command is called, so that `--help` and the small commands answer at once.
+A subcommand's module is imported only when it runs, so that `--help` and the small commands start quickly.
 """
 
 from __future__ import annotations
@@ -12,56 +12,58 @@ from typing import Any, NamedTuple
 import click
 from click.shell_completion import CompletionItem
 
-EPILOG = """Exit codes: 0 all went well; 1 something was refused, failed or differs (of `why`: it does not match); 2 the
-command line is wrong (of `why`: or there is no answer); 130 or 143 a signal ended it before it was done."""
+EPILOG = """Exit codes: 0 success; 1 something failed or was refused (for `why`: no match); 2 invalid command line (for
+`why`: also no answer); 130 or 143 interrupted by a signal."""
 
 
 class CommandEntry(NamedTuple):
-    """One command. module: below actors.commands; it has the command under its own name. help: its `short_help`."""
+    """A subcommand, described without importing it."""
 
     name: str
     module: str
+    """The module in `actors.commands` that defines the command under its name."""
     help: str
+    """Must equal the command's `short_help`."""
 
 
 GROUPS: dict[str, tuple[CommandEntry, ...]] = {
-    "Try": (CommandEntry("demo", "demo", "See it work: a cluster, six subscribers, real or made-up readings."),),
+    "Try": (CommandEntry("demo", "demo", "Run a cluster with six subscribers on sample readings."),),
     "Run a cluster": (
-        CommandEntry("up", "broker", "Start a cluster and keep it up."),
-        CommandEntry("stop", "stop", "End a running cluster."),
-        CommandEntry("status", "status", "Show how a running cluster is."),
+        CommandEntry("up", "broker", "Start a cluster and keep it running."),
+        CommandEntry("stop", "stop", "Stop a running cluster."),
+        CommandEntry("status", "status", "Show the state of a running cluster."),
         CommandEntry("top", "top", "Watch a running cluster."),
         CommandEntry("web", "web", "Serve the live map and the console."),
-        CommandEntry("scale", "scale", "Change how many slices the layers have."),
-        CommandEntry("replace", "scale", "Put a new process in the place of a slice."),
-        CommandEntry("transitions", "scale", "Show what the view changes were."),
-        CommandEntry("abort", "scale", "Give up the view change that runs."),
-        CommandEntry("autoscaler", "autoscaler", "Ask the autoscaler for its reasons; pause it."),
+        CommandEntry("scale", "scale", "Change the number of slices in a layer."),
+        CommandEntry("replace", "scale", "Replace a slice with a new process."),
+        CommandEntry("transitions", "scale", "Show recent scaling operations."),
+        CommandEntry("abort", "scale", "Abort the running scaling operation."),
+        CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),
         CommandEntry("policy", "policy", "Check a scaling policy."),
-        CommandEntry("config", "config", "Show example settings, boards, alert rules, a systemd unit."),
+        CommandEntry("config", "config", "Show example settings, dashboards and a systemd unit."),
     ),
-    "Let others in": (
-        CommandEntry("user", "user", "Say who may log in, and what each may do."),
-        CommandEntry("tls", "tls", "Make TLS certificates for a trial."),
+    "Security": (
+        CommandEntry("user", "user", "Manage users and their roles."),
+        CommandEntry("tls", "tls", "Generate trial TLS certificates."),
     ),
-    "Talk to it": (
+    "Publish and subscribe": (
         CommandEntry("pub", "publish", "Publish a reading, or JSON lines from stdin."),
-        CommandEntry("sub", "subscribe", "Print what matches, as JSON lines."),
+        CommandEntry("sub", "subscribe", "Print matching readings as JSON lines."),
         CommandEntry("replay", "replay", "Publish readings from a file or folder."),
         CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
     ),
-    "Ask": (
+    "Diagnose": (
         CommandEntry("check", "check", "Check a filter, and try it on a file."),
-        CommandEntry("why", "why", "Tell why a subscription matches a reading or not."),
-        CommandEntry("busiest", "busiest", "Show which subscriptions most notifications are for."),
+        CommandEntry("why", "why", "Explain whether a subscription matches a reading."),
+        CommandEntry("busiest", "busiest", "Show the subscriptions that match most often."),
     ),
-    "Analyse what was matched": (
-        CommandEntry("analyse", "analyse", "Tables and a report from the matched output."),
-        CommandEntry("output", "output", "Look at the matched output, check it, merge it."),
+    "Analyse the matched output": (
+        CommandEntry("analyse", "analyse", "Build tables and reports from the matched output."),
+        CommandEntry("output", "output", "List, verify and compact the matched output."),
     ),
     "Set up the shell": (CommandEntry("completion", "completion", "Print a shell's completion script."),),
 }
-"""All commands; each stands in one group, in the order in which people meet them."""
+"""All subcommands by help section, in the order in which a new user needs them."""
 
 ALSO_CALLED = {
     "start": "up",
@@ -76,19 +78,19 @@ ALSO_CALLED = {
     "listen": "sub",
     "analyze": "analyse",
 }
-"""Names that other programs have for our commands; whoever types one is told ours."""
+"""Command names that other programs use, mapped to the Kittiwake command to suggest instead."""
 
 
 class Commands(click.Group):
-    """Loads a command when it is called, and turns expected trouble into one line and an exit code."""
+    """A click group that imports subcommands lazily and turns expected errors into a message and an exit code."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the names, in the order of the help."""
+        """Return the command names in the order of the help text."""
         del ctx
         return [entry.name for entry in _entries()]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a command; None if there is none of this name."""
+        """Import and return the named command, or None if it does not exist."""
         del ctx
         for entry in _entries():
             if entry.name == cmd_name:
@@ -100,7 +102,7 @@ class Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the command that the first word names; if there is none, fail and suggest one with a similar name."""
+        """Return the command named by the first argument, or fail and suggest a similar name."""
         name = args[0] if args else ""
         names = self.list_commands(ctx)
         if name not in names and not name.startswith("-"):
@@ -111,19 +113,19 @@ class Commands(click.Group):
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Return the commands and options that begin so, without importing any."""
+        """Return the commands and options with this prefix, without importing any command."""
         found = [CompletionItem(one.name, help=one.help) for one in _entries() if one.name.startswith(incomplete)]
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the commands by group, without importing them."""
+        """Write the grouped command list of the help text, without importing any command."""
         width = max(len(entry.name) for entry in _entries())
         for title, entries in GROUPS.items():
             with formatter.section(title):
                 formatter.write_dl([(entry.name.ljust(width), entry.help) for entry in entries])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command that was asked for."""
+        """Run the subcommand and convert expected errors to exit codes."""
         from actors.commands.failures import friendly
 
         with friendly(ctx):
@@ -138,15 +140,15 @@ def _entries() -> Iterator[CommandEntry]:
 @click.group(cls=Commands, epilog=EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="kittiwake", prog_name="kittiwake")
 def main() -> None:
-    """Kittiwake delivers sensor readings to those whose filters they match.
+    """Kittiwake delivers sensor readings to the subscribers whose filters match them.
 
     \b
-    kittiwake demo                       see it work, on this machine
-    kittiwake up                         start a cluster; in other terminals:
+    kittiwake demo                       run a demo on this machine
+    kittiwake up                         start a cluster; then, in other terminals:
     kittiwake sub 'no2 > 40'             print the readings that match
     kittiwake pub '{"no2": 95}'          publish a reading
-    kittiwake scale matchers=3           have more processes, while it serves
-    kittiwake stop                       end it
+    kittiwake scale matchers=3           add processes without downtime
+    kittiwake stop                       stop the cluster
     """
 
 

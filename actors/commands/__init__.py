@@ -1,1 +1,1 @@
-"""One file a command; what they need of the broker is imported when they run."""
+"""The subcommands of `kittiwake` and their helpers. Each command imports broker modules only when it runs."""

@@ -1,4 +1,4 @@
-"""`kittiwake analyse`: what is in the matched output. Needs the extra `analytics`, no Ray and no cluster."""
+"""`kittiwake analyse`: Spark jobs over the matched output. Needs the `analytics` extra, but no Ray or cluster."""
 
 from __future__ import annotations
 
@@ -35,32 +35,32 @@ if TYPE_CHECKING:
     from cluster.spark.jobs.running import Input, Progress
 
 TERMINAL_S, LOG_S = 0.5, 10.0
-"""Between two lines of progress."""
+"""Seconds between progress updates on a terminal, and in a log."""
 
 limits_option = click.option(
     "--limits",
     "limits_path",
     type=click.Path(dir_okay=False),
     metavar="FILE",
-    help="The limit values; without it those of the EU and the WHO.",
+    help="Air-quality limit values. Default: those of the EU and the WHO.",
 )
 transitions_option = click.option(
     "--transitions",
     type=click.File("rb"),
     metavar="FILE",
-    help="What `kittiwake transitions --json` printed: which view changes belong together, and their name.",
+    help="Output of `kittiwake transitions --json`, used to group view changes into named operations.",
 )
 margin_option = click.option(
-    "--margin", type=Duration(), default="10s", show_default=True, help="How long before and after a transition."
+    "--margin", type=Duration(), default="10s", show_default=True, help="Time to include before and after a transition."
 )
 
 
-@click.group(short_help="Tables and a report from the matched output.")
+@click.group(short_help="Build tables and reports from the matched output.")
 def analyse() -> None:
-    """Analyse the matched output of a cluster, by a Spark in this process; nothing else is needed, Java included.
+    """Analyse a cluster's matched output with an embedded Spark. No separate Spark or Java installation is needed.
 
-    A job reads the folder that --input names and writes Parquet tables into the one that --to names. With --follow it
-    keeps them up to date while the output grows, until Ctrl-C, and takes up there the next time.
+    Each job reads the --input folder and writes Parquet tables to the --to folder. With --follow it keeps the tables up
+    to date until Ctrl-C, and the next run resumes where it stopped.
 
     \b
     kittiwake analyse series --input OUT --to results
@@ -74,10 +74,11 @@ def analyse() -> None:
 @input_options
 @follow_options
 @reading_options
-@click.option("--delta", is_flag=True, help="Into a Delta Lake table, store_delta, instead.")
+@click.option("--delta", is_flag=True, help="Write a Delta Lake table, store_delta, instead.")
 def store(delta: bool, **given: Any) -> None:
-    """Load the output into a table by day and station, each row exactly once; what comes late lies with its own day.
-    Another run takes up where the last one ended.
+    """Load the output into a table organised by day and station, each row exactly once.
+
+    A late reading is stored under the day on which it was measured. The next run resumes where the last one stopped.
     """
     given["until_caught_up"] = not given["follow"]
     _run("store", given, delta=delta)
@@ -88,10 +89,10 @@ def store(delta: bool, **given: Any) -> None:
 @follow_options
 @reading_options
 @click.option(
-    "--interval", type=Duration(), default="1h", show_default=True, help="Between two readings, for the coverage."
+    "--interval", type=Duration(), default="1h", show_default=True, help="Expected time between readings, for coverage."
 )
 def series(interval: int, **given: Any) -> None:
-    """Sum up the readings of each station and quantity by hour (series_hours) and by day (series_days)."""
+    """Aggregate the readings of each station and quantity by hour (series_hours) and by day (series_days)."""
     _run("series", given, interval_s=float(interval))
 
 
@@ -101,8 +102,10 @@ def series(interval: int, **given: Any) -> None:
 @reading_options
 @limits_option
 def exceedances(limits_path: str | None, **given: Any) -> None:
-    """Hold the readings against limit values: exceedances, exceedance_episodes (those without a break as one), and
-    exceedance_compliance (times and hours a year). With --follow the exceedances of hourly limits alone.
+    """Compare the readings with limit values.
+
+    Writes the tables exceedances, exceedance_episodes (consecutive exceedances merged) and exceedance_compliance (count
+    and hours per year). With --follow, only exceedances of hourly limits are written.
     """
     with _analytics():
         from cluster.readings.limits import load_limits
@@ -115,31 +118,31 @@ def exceedances(limits_path: str | None, **given: Any) -> None:
 @input_options
 @follow_options
 @reading_options
-@click.option("--k", type=click.IntRange(min=1), default=10, show_default=True, help="How many of each window.")
-@click.option("--window", type=Duration(), default="1d", show_default=True, help="How long a window is.")
-@click.option("--slide", type=Duration(), default="1h", show_default=True, help="From one window to the next.")
+@click.option("--k", type=click.IntRange(min=1), default=10, show_default=True, help="Readings per window.")
+@click.option("--window", type=Duration(), default="1d", show_default=True, help="Window length.")
+@click.option("--slide", type=Duration(), default="1h", show_default=True, help="Time between window starts.")
 def topk(k: int, window: int, slide: int, **given: Any) -> None:
     """Find the k highest readings of each quantity in each sliding window."""
     _run("topk", given, k=k, window_s=window, slide_s=slide)
 
 
-@analyse.command(short_help="Who wants what: selectivity, overlap, hot attributes.")
+@analyse.command(short_help="Selectivity, overlap and hot attributes of subscriptions.")
 @input_options
 @follow_options
 @click.option(
     "--open-subscriptions",
     type=click.IntRange(min=1),
     metavar="N",
-    help="How many are open; of those that never matched the output knows nothing.",
+    help="Number of open subscriptions. The output lacks those that never matched.",
 )
 @click.option(
-    "--status", type=click.File("rb"), metavar="FILE", help="Take that from what `kittiwake status --json` printed."
+    "--status", type=click.File("rb"), metavar="FILE", help="Read that number from `kittiwake status --json` output."
 )
 @click.option(
     "--publications",
     type=click.IntRange(min=1),
     metavar="N",
-    help="How many were published, where the output holds matched ones alone.",
+    help="Total number of publications, if the output holds only the matched ones.",
 )
 @click.option(
     "--pairs-of",
@@ -152,22 +155,24 @@ def topk(k: int, window: int, slide: int, **given: Any) -> None:
 def interest(
     open_subscriptions: int | None, status: IO[bytes] | None, publications: int | None, pairs_of: int, **given: Any
 ) -> None:
-    """Count matches by subscription, client, attribute and range of values, and the overlap of subscriptions. The
-    summary, interest.json, can be given to the autoscaler's capacity model as a prior.
+    """Count matches by subscription, client, attribute and value range, and measure how subscriptions overlap.
+
+    The autoscaler's capacity model accepts the summary, interest.json, as a prior.
     """
     if status is not None and open_subscriptions is None:
         open_subscriptions = subscriptions_in(status)
     _run("interest", given, open_subscriptions=open_subscriptions, publications=publications, pairs_of=pairs_of)
 
 
-@analyse.command(short_help="How long from accepted to released.")
+@analyse.command(short_help="Latency from acceptance to release.")
 @input_options
 @follow_options
 @transitions_option
 @margin_option
 def delay(transitions: IO[bytes] | None, margin: int, **given: Any) -> None:
-    """Take percentiles of the delay by minute, slot and epoch, and before, during and after each transition. With
-    --follow by minute alone.
+    """Compute latency percentiles by minute, slot and epoch, and before, during and after each transition.
+
+    With --follow, only the percentiles by minute are computed.
     """
     operations = None if transitions is None else operations_in(transitions)
     _run("delay", given, margin_s=float(margin), operations=operations)
@@ -179,8 +184,8 @@ def delay(transitions: IO[bytes] | None, margin: int, **given: Any) -> None:
 @limits_option
 @transitions_option
 @margin_option
-@click.option("--title", metavar="TEXT", help="What the page is called.")
-@click.option("--k", type=click.IntRange(min=1, max=100), default=5, show_default=True, help="Highest readings shown.")
+@click.option("--title", metavar="TEXT", help="Title of the report.")
+@click.option("--k", type=click.IntRange(min=1, max=100), default=5, show_default=True, help="Top readings to show.")
 def report(
     limits_path: str | None,
     transitions: IO[bytes] | None,
@@ -189,8 +194,10 @@ def report(
     k: int,
     **given: Any,
 ) -> None:
-    """Write DIR/report.html, which opens without a server or a network: a map of the stations by exceedances, series
-    over time, hour by weekday, the highest readings, and the delay around each transition.
+    """Write DIR/report.html, a self-contained page that opens offline.
+
+    It shows a map of exceedances by station, time series, values by hour and weekday, the highest readings, and the
+    latency around each transition.
     """
     operations = None if transitions is None else operations_in(transitions)
     with _analytics():
@@ -210,7 +217,7 @@ def report(
 
 
 def make_report(source: Input, folder: Path, options: JobOptions, title: str | None, memory: str) -> Path:
-    """Write the page into a folder and return its path."""
+    """Write the HTML report into `folder` and return its path."""
     from cluster.spark.jobs import report as job
     from cluster.spark.jobs import running
 
@@ -223,7 +230,7 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
 
 
 def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
-    """Run a job as the command line asks."""
+    """Run the named Spark job, as a batch or a stream, with the command-line options in `given`."""
     with _analytics():
         from cluster.spark.jobs import running
         from cluster.spark.jobs.options import JobOptions, folder_of
@@ -237,7 +244,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
         source = input_of(given, rows if streaming else None)
         there = seal_input(source)
-        assert not given, f"options that nobody took: {sorted(given)}"
+        assert not given, f"unused options: {sorted(given)}"
         show = _Line(name)
         few = None if streaming else there
         with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory, few) as spark, show:
@@ -271,20 +278,21 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
 
 
 def seal_input(source: Input) -> int | None:
-    """Seal the rows that an ended cluster has left, and say so; return how many rows the input has.
+    """Seal the output rows that a stopped cluster left unsealed, and return the row count of the input.
 
-    Raises OutputError if there is no log, or it is damaged: Spark would say so only once it has started.
+    Raises:
+        OutputError: The output log is missing or damaged. Spark would report this only after its slow startup.
     """
-    from actors.commands.output import tell_sealed
+    from actors.commands.output import report_sealed
     from cluster.output.adopting import seal_ended_at
     from cluster.output.reader import open_log
 
-    tell_sealed(seal_ended_at(source.path))
+    report_sealed(seal_ended_at(source.path))
     return sum(one.rows for one in open_log(source.path).segments()) if source.format == "kittiwake" else None
 
 
 def _describe(source: Input, streams: dict[str, Progress]) -> str:
-    """Return in a line how far a job's streams are: that of the one furthest behind."""
+    """Return a one-line progress report for the slowest of a job's streams."""
     from cluster.spark.jobs.running import behind
 
     slowest = min(streams.values(), key=lambda one: one.rows)
@@ -304,10 +312,7 @@ def _describe(source: Input, streams: dict[str, Progress]) -> str:
 
 
 class _Line:
-    """Shows the progress of a job: on a terminal one line that changes, else a new line now and then.
-
-    last: what was said last.
-    """
+    """Shows a job's progress: one updating line on a terminal, otherwise a new line at intervals."""
 
     def __init__(self, name: str) -> None:
         self.last = ""
@@ -320,9 +325,9 @@ class _Line:
         self.last = text or self.last
 
     def say_first(self, page: Path) -> None:
-        """Say where the first part of the report is."""
+        """Print the path of the report once its first charts are written."""
         start = "\r\x1b[K" if self._terminal else ""
-        click.echo(f"{start}{self._name}: the first pictures are in {page}", err=True)
+        click.echo(f"{start}{self._name}: the first charts are in {page}", err=True)
 
     def __enter__(self) -> _Line:
         self._thread = threading.Thread(target=self._show, daemon=True)
@@ -345,7 +350,7 @@ class _Line:
 
 
 class _Stopped:
-    """Whether a signal has come. number: which, once it has."""
+    """Records the signal that interrupted the job. Calling the object returns whether a signal has arrived."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -355,25 +360,25 @@ class _Stopped:
         return bool(self.number)
 
     def cancels(self, spark: SparkSession) -> None:
-        """Have signals end the work at once from here on. Raises Interrupted if one has come already."""
+        """Make later signals abort the job immediately. Raises Interrupted if a signal has already arrived."""
         self._spark = spark
         if self.number:
             raise Interrupted(self.number)
 
     def take(self, number: int, frame: object) -> None:
-        """Handle a signal: a stream ends after the batch under way, everything else at once."""
+        """Handle a signal: a streaming job stops after its current batch, any other job immediately."""
         first, self.number = not self.number, number
         if self._spark is not None or not first:
-            logging.disable(logging.CRITICAL)  # py4j logs a stack trace of what interrupts it
+            logging.disable(logging.CRITICAL)  # py4j logs a stack trace when it is interrupted
             raise Interrupted(number)
 
 
 @contextmanager
 def _signals() -> Iterator[_Stopped]:
-    """Take signals meanwhile. Raises Interrupted for one that has cut the body short.
+    """Handle SIGINT and SIGTERM within the block, and raise Interrupted if a signal aborts it.
 
-    py4j makes an error of its own of whatever is raised while it waits for the JVM, which is nearly always; and a
-    signal to the whole process group ends the JVM as well.
+    py4j wraps any exception raised while it waits for the JVM, and a signal to the process group also kills the JVM.
+    Errors from py4j and Spark after a signal are therefore converted to Interrupted.
     """
     from py4j.protocol import Py4JError
     from pyspark.errors import PySparkException
@@ -395,8 +400,10 @@ def _signals() -> Iterator[_Stopped]:
 
 @contextmanager
 def _handlers_kept() -> Iterator[None]:
-    """Keep pyspark from taking SIGINT while it starts a context: its handler calls the JVM, whatever call is underway,
-    and raises KeyboardInterrupt. There is no setting for that; to put ours back afterwards leaves the seconds between.
+    """Prevent pyspark from installing its SIGINT handler while it starts a context.
+
+    That handler calls the JVM even while another call is in progress, and raises KeyboardInterrupt. No setting disables
+    it, and restoring our handler afterwards would leave it active for several seconds.
     """
     from pyspark.core import context
 
@@ -411,7 +418,12 @@ def _handlers_kept() -> Iterator[None]:
 
 @contextmanager
 def spark_session(app: str, memory: str, rows: int | None = None) -> Iterator[SparkSession]:
-    """Give a Spark session, and stop it. memory: of the driver, as `2g`. rows: of finished input, None if not known."""
+    """Yield a Spark session, and stop it on exit.
+
+    Args:
+        memory: Driver memory, such as `2g`.
+        rows: Row count of the input, if known. Small inputs get cheaper Spark settings.
+    """
     from py4j.protocol import Py4JError
 
     from cluster.spark import session
@@ -423,13 +435,13 @@ def spark_session(app: str, memory: str, rows: int | None = None) -> Iterator[Sp
     try:
         yield spark
     finally:
-        # A signal to the whole process group has ended the JVM already.
+        # A signal to the process group may already have killed the JVM.
         with suppress(Py4JError, OSError):
             spark.stop()
 
 
 def check_analytics() -> None:
-    """Raise CommandFailure or KittiwakeError where Spark or a Java for it is missing."""
+    """Raise CommandFailure or KittiwakeError if Spark or Java is missing."""
     try:
         from cluster.spark import find_java
     except ModuleNotFoundError as error:
@@ -441,7 +453,7 @@ def check_analytics() -> None:
 
 @contextmanager
 def _analytics() -> Iterator[None]:
-    """Say in a line what is missing, or what Spark found wrong."""
+    """Check that Spark is installed, and convert Spark's exceptions to one-line errors."""
     check_analytics()
     import pyspark.errors
 

@@ -1,4 +1,4 @@
-"""The options that the jobs of `kittiwake analyse` share, and what they become."""
+"""Options shared by the `kittiwake analyse` jobs, and their conversion to job settings."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ UNITS_S = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]
-    """A whole number with its unit: `30s`, `15min`, `1h`, `2d`."""
+    """Click type for a whole number with a time unit: `30s`, `15min`, `1h`, `2d`."""
 
     name = "duration"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Return seconds."""
+        """Return the duration in seconds."""
         if isinstance(value, int):
             return value
         text = str(value).strip()
         digits = text.rstrip("dhimns")
         unit = UNITS_S.get(text[len(digits) :])
         if unit is None or not (digits.isascii() and digits.isdigit()) or not int(digits):
-            self.fail(f"{text!r} is no duration above 0 such as 30s, 15min, 1h or 2d", param, ctx)
+            self.fail(f"{text!r} is not a positive duration such as 30s, 15min, 1h or 2d", param, ctx)
         return int(digits) * unit
 
 
 def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
-    """Return the decorators as one, in the order in which help shows them."""
+    """Combine option decorators into one, keeping their order in the help text."""
 
     def add(command: Command) -> Command:
         for decorator in reversed(decorators):
@@ -56,7 +56,7 @@ input_options = options(
         required=True,
         type=click.Path(file_okay=False),
         metavar="DIR",
-        help="Where the results go.",
+        help="Folder for the results.",
     ),
     click.option(
         "--format",
@@ -65,44 +65,44 @@ input_options = options(
         show_default=True,
         help="parquet: any Parquet files with the columns of the output.",
     ),
-    click.option("--filter", metavar="FILTER", help="Take only the publications that match a filter."),
+    click.option("--filter", metavar="FILTER", help="Use only the publications that match this filter."),
     click.option(
-        "--memory", default="2g", show_default=True, metavar="SIZE", help="What Spark may use, as 512m or 4g."
+        "--memory", default="2g", show_default=True, metavar="SIZE", help="Spark's memory, such as 512m or 4g."
     ),
 )
 
 follow_options = options(
-    click.option("--follow", is_flag=True, help="Go on with what comes, until Ctrl-C."),
-    click.option("--until-caught-up", is_flag=True, help="As --follow, but end with what is there now."),
+    click.option("--follow", is_flag=True, help="Keep processing new rows until Ctrl-C."),
+    click.option("--until-caught-up", is_flag=True, help="Like --follow, but stop after the existing rows."),
     click.option(
-        "--trigger", type=Duration(), default="2s", show_default=True, help="From one batch's beginning to the next."
+        "--trigger", type=Duration(), default="2s", show_default=True, help="Time between the starts of batches."
     ),
     click.option(
-        "--batch-rows", type=click.IntRange(min=1), default=500_000, show_default=True, help="Most rows of a batch."
+        "--batch-rows", type=click.IntRange(min=1), default=500_000, show_default=True, help="Maximum batch size."
     ),
     click.option(
-        "--watermark", type=Duration(), default="2h", show_default=True, help="How late a reading may be, by its time."
+        "--watermark", type=Duration(), default="2h", show_default=True, help="Maximum lateness of a reading's time."
     ),
 )
 
 reading_options = options(
-    click.option("--timezone", default="UTC", show_default=True, metavar="ZONE", help="Of days and hours of the day."),
+    click.option("--timezone", default="UTC", show_default=True, metavar="ZONE", help="Time zone for days and hours."),
     click.option(
         "--stamps",
         type=click.Choice(["end", "start"]),
         default="end",
         show_default=True,
-        help="Which end of what was measured a reading's time is.",
+        help="Whether a reading's time marks the start or the end of its measuring interval.",
     ),
     click.option(
-        "--station", default="station", show_default=True, metavar="NAME", help="The attribute that names the place."
+        "--station", default="station", show_default=True, metavar="NAME", help="The attribute that names the station."
     ),
     click.option(
         "--quantity",
         default="quantity",
         show_default=True,
         metavar="NAME",
-        help="The attribute that says which one was measured; where it is missing, each number is a reading.",
+        help="The attribute that names the measured quantity. If it is missing, each numeric attribute is a reading.",
     ),
     click.option(
         "--time",
@@ -117,13 +117,13 @@ reading_options = options(
         type=Duration(),
         default="1h",
         show_default=True,
-        help="How far after its acceptance a reading's time may lie; one further ahead is that of a wrong clock.",
+        help="How far a reading's time may be ahead of its acceptance time before it counts as a clock error.",
     ),
 )
 
 
 def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
-    """Return where the log is, taking the options from `given`. batch_rows: for a stream."""
+    """Remove the input options from `given` and return them as an Input. `batch_rows` limits streaming batches."""
     from cluster.language import parse
     from cluster.spark.jobs.running import Input
 
@@ -132,7 +132,7 @@ def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
     if text is not None:
         if kind != "kittiwake":
             raise click.UsageError("--filter needs --format kittiwake")
-        parse(text)  # what is wrong with it is better said before Spark starts
+        parse(text)  # report a bad filter before Spark starts
         chosen["filter"] = text
     if batch_rows is not None and kind == "kittiwake":
         chosen["maxOffsetsPerTrigger"] = str(batch_rows)
@@ -140,7 +140,7 @@ def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
 
 
 def columns_of(given: dict[str, Any]) -> ReadingColumns:
-    """Return which attributes hold what, taking the options from `given`; those that are not there as by default."""
+    """Remove the attribute-name and time options from `given` and return them as ReadingColumns."""
     from cluster.spark.jobs.readings import ReadingColumns
 
     names = ("timezone", "stamps", "station", "quantity", "time", "ahead_s")
@@ -148,7 +148,7 @@ def columns_of(given: dict[str, Any]) -> ReadingColumns:
 
 
 def subscriptions_in(file: IO[bytes]) -> int:
-    """Return how many subscriptions are open, by what `kittiwake status --json` printed."""
+    """Return the number of open subscriptions from the output of `kittiwake status --json`."""
     document = _document(file, "--status")
     try:
         return sum(
@@ -157,22 +157,20 @@ def subscriptions_in(file: IO[bytes]) -> int:
             if member["layer"] == "connection_point" and "counters" in member
         )
     except (KeyError, TypeError) as error:
-        raise CommandFailure(f"--status: not what `kittiwake status --json` prints: {error!r} is amiss") from error
+        raise CommandFailure(f"--status: not what `kittiwake status --json` prints: {error!r}") from error
 
 
 def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return what `kittiwake transitions --json` printed: each operation's name, and the epochs that it led to."""
+    """Return each operation's name and resulting epochs from the output of `kittiwake transitions --json`."""
     document = _document(file, "--transitions")
     try:
         return named_operations(document)
     except (KeyError, TypeError, AttributeError) as error:
-        raise CommandFailure(
-            f"--transitions: not what `kittiwake transitions --json` prints: {error!r} is amiss"
-        ) from error
+        raise CommandFailure(f"--transitions: not what `kittiwake transitions --json` prints: {error!r}") from error
 
 
 def named_operations(operations: list[dict[str, Any]]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return the name of each operation, and the epochs that it led to."""
+    """Return the name of each scaling operation and the epochs that it created."""
     return tuple(
         (changes(each["former"], each["wanted"]), tuple(step["epoch"] for step in each["steps"])) for each in operations
     )

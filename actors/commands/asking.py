@@ -1,6 +1,6 @@
-"""Asks the coordinator of a cluster that runs on this machine, as commands do.
+"""Sends admin requests to the coordinator of a cluster that runs on this machine.
 
-The run file says where the coordinator listens. Each question has a lane of its own, which ends with the answer.
+The cluster's run file holds the coordinator's address. Each request opens its own connection.
 """
 
 from __future__ import annotations
@@ -33,21 +33,22 @@ __all__ = [
 log = logging.getLogger("kittiwake")
 
 ANSWER_S = 5.0
-"""How long the coordinator may take to answer; it never waits for others to do so."""
+"""Timeout for an admin request. The coordinator replies without waiting for other processes."""
 
 
 def admin_of(run: RunFile, *, warns: bool = True) -> Admin:
-    """Return the `Admin` of the cluster that has written this run file. Its calls raise KittiwakeError.
+    """Return an `Admin` client for the cluster that wrote this run file. Its methods raise KittiwakeError.
 
-    warns: the log says what a strategy stops while it changes the cluster.
+    Args:
+        warns: Log a warning when a scaling operation uses the `stop_swap` strategy, which interrupts service.
     """
 
-    async def ask(question: Question) -> Answer | Status:
+    async def ask(request: Question) -> Answer | Status:
         try:
-            return await asyncio.wait_for(_ask(run, question), ANSWER_S)
+            return await asyncio.wait_for(_ask(run, request), ANSWER_S)
         except (TimeoutError, OSError) as error:
             if not is_process(run):
-                gone = f"process {run.pid}, which kept it up, is gone; `kittiwake up` goes on from its data"
+                gone = f"process {run.pid}, which ran it, has exited; `kittiwake up` resumes from its data"
                 raise KittiwakeError(f"cluster {run.name!r} does not run: {gone}") from error
             why = str(error) or f"no answer within {ANSWER_S:g} s"
             raise KittiwakeError(f"the coordinator of {run.name!r} does not answer: {why}") from error
@@ -61,29 +62,29 @@ def _warn(operation: Document) -> None:
 
 
 def open_admin(config: Config) -> Admin:
-    """Return the `Admin` for a command about the running cluster with this configuration.
+    """Return an `Admin` client for the running cluster with this configuration.
 
-    It warns of nothing: commands write their own lines. Raises: KittiwakeError if none runs here.
+    The client logs no warnings, because commands print their own. Raises KittiwakeError if the cluster is not running.
     """
     return admin_of(read_run_file(config), warns=False)
 
 
 async def read_status(config: Config) -> dict[str, Any]:
-    """Ask the running cluster of this configuration for its status. Raises KittiwakeError if none answers."""
+    """Return the status of the running cluster. Raises KittiwakeError if it does not respond."""
     return await open_admin(config).status()
 
 
-async def _ask(run: RunFile, question: Question) -> Answer | Status:
+async def _ask(run: RunFile, request: Question) -> Answer | Status:
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Answer | Status] = loop.create_future()
-    # The caller may have given up before the error comes: then asyncio need not warn that nobody has taken it.
+    # The caller may time out before the error arrives. Retrieve the exception so that asyncio does not warn.
     answer.add_done_callback(lambda done: done.cancelled() or done.exception())
     lane = Lane()
 
     def up(protocol: LaneProtocol, other: Identity, received: int) -> None:
         del other
         lane.connect(received)
-        lane.send(encode_message(question))
+        lane.send(encode_message(request))
         protocol.write(lane.poll())
 
     def frames(protocol: LaneProtocol, bodies: list[bytes]) -> None:

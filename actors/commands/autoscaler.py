@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler`: what it decided and why, and how to hold it."""
+"""`kittiwake autoscaler`: inspect and control the autoscaler."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
 
 
-@click.group(short_help="Ask the autoscaler for its reasons; pause it.")
+@click.group(short_help="Inspect and control the autoscaler.")
 def autoscaler() -> None:
-    """The autoscaler of a running cluster: what it decided and why, and how to hold it.
+    """Inspect and control the autoscaler of a running cluster.
 
     \b
     kittiwake autoscaler explain
@@ -23,13 +23,15 @@ def autoscaler() -> None:
 
 
 @autoscaler.command(short_help="Show the last decisions and their reasons.")
-@click.option("-n", "count", type=click.IntRange(1, 500), default=5, show_default=True, help="How many decisions.")
+@click.option("-n", "count", type=click.IntRange(1, 500), default=5, show_default=True, help="Decisions to show.")
 @cluster_option
 @json_option
 def explain(config_path: str | None, count: int, as_json: bool) -> None:
-    """Show the last decisions, oldest first: what was seen, what each trigger proposed, what each stage made of it,
-    what came of it, and why not more and not fewer. Decisions in a row that say the same are shown once, and those that
-    changed nothing, but for the newest, as one line.
+    """Show the autoscaler's recent decisions, oldest first.
+
+    Each decision lists the observed metrics, each trigger's proposal, how each stage adjusted it, the outcome, and why
+    the size is not higher or lower. Identical consecutive decisions are shown once. Decisions that changed nothing take
+    one line, except the newest.
 
     \b
     kittiwake autoscaler explain
@@ -38,32 +40,34 @@ def explain(config_path: str | None, count: int, as_json: bool) -> None:
     _show(ask(config_path, lambda admin: admin.autoscaler("explain", count=count)), as_json)
 
 
-@autoscaler.command(short_help="Freeze the sizes.")
+@autoscaler.command(short_help="Pause automatic scaling.")
 @cluster_option
 @json_option
 def pause(config_path: str | None, as_json: bool) -> None:
-    """Have the autoscaler change nothing until `kittiwake autoscaler resume`, restarts included. An operation that runs
-    goes on; `kittiwake scale` works as ever.
+    """Pause the autoscaler until `kittiwake autoscaler resume`, even across restarts.
+
+    A scaling operation in progress continues, and `kittiwake scale` still works.
     """
     _show(ask(config_path, lambda admin: admin.autoscaler("pause")), as_json, short=True)
 
 
-@autoscaler.command(short_help="End a pause.")
+@autoscaler.command(short_help="Resume automatic scaling.")
 @cluster_option
 @json_option
 def resume(config_path: str | None, as_json: bool) -> None:
-    """End a pause, the policy's own as well."""
+    """Resume the autoscaler, even if the policy file paused it."""
     _show(ask(config_path, lambda admin: admin.autoscaler("resume")), as_json, short=True)
 
 
-@autoscaler.command(short_help="Have it act, advise, or do nothing.")
+@autoscaler.command(short_help="Set the mode: auto, advise or manual.")
 @click.argument("mode", type=click.Choice(["auto", "advise", "manual"]))
 @cluster_option
 @json_option
 def mode(config_path: str | None, mode: str, as_json: bool) -> None:
-    """auto acts; advise decides and says so in metrics and `explain`, and does nothing; manual does not even decide.
+    """Set the autoscaler's mode.
 
-    Holds in place of the policy's mode until it is changed again, restarts included.
+    auto applies its decisions. advise only reports them, in metrics and in `explain`. manual makes no decisions. The
+    setting overrides the policy's mode until you change it again, even across restarts.
     """
     _show(ask(config_path, lambda admin: admin.autoscaler("mode", mode=mode)), as_json, short=True)
 
@@ -81,4 +85,4 @@ def _show(document: dict[str, Any], as_json: bool, *, short: bool = False) -> No
     text = text_of({**document, "decisions": []} if short else document)
     click.echo(text.splitlines()[0] if short else text)
     if document["trouble"]:
-        click.echo(f"kittiwake: the autoscaler failed and was begun anew: {document['trouble']}", err=True)
+        click.echo(f"kittiwake: the autoscaler failed and was restarted: {document['trouble']}", err=True)

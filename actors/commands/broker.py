@@ -1,4 +1,4 @@
-"""`kittiwake up`: starts a cluster, keeps it up, and says what happens to it."""
+"""`kittiwake up`: starts a cluster, keeps it running, and reports failures and recoveries."""
 
 from __future__ import annotations
 
@@ -28,73 +28,73 @@ from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
 
 WATCH_S = 1.0
-"""Between two looks at the cluster while `up` keeps it."""
+"""Interval at which `up` polls the cluster's status."""
 SILENCE_S = 30.0
-"""How long the coordinator may be silent, for example while Ray starts it anew, before `up` gives the cluster up."""
+"""How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
 
 NAME_CHARACTERS = 63
-"""The longest name of a cluster."""
+"""Maximum length of a cluster name."""
 CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 CONTAINER_VARIABLES = ("container", "KUBERNETES_SERVICE_HOST")
-"""What Docker, Podman, systemd and Kubernetes put into their containers."""
+"""Environment variables that Podman, systemd and Kubernetes set in their containers."""
 OUTPUT_LINES = ("output:", "  path: output")
 
 RAY_IS_GONE = (
-    "Ray's control service does not answer: what runs goes on, what dies is not replaced, and Ray ends its nodes after "
-    "a minute if it does not come back; `kittiwake up` goes on from {directory}"
+    "Ray's control service does not answer: running slices continue, but failed ones are not replaced, and Ray stops "
+    "its nodes after a minute; `kittiwake up` resumes from {directory}"
 )
 
 
-@click.command(short_help="Start a cluster and keep it up.")
+@click.command(short_help="Start a cluster and keep it running.")
 @config_option
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
     metavar="PORT",
-    help="Where clients connect: client_port.port of the configuration, 7400 without one; 0 takes any free port.",
+    help="Client port; 0 picks a free port. Default: client_port.port of the configuration, or 7400.",
 )
 @click.option(
     "--directory",
     type=click.Path(file_okay=False),
     metavar="DIRECTORY",
-    help="Where everything durable is kept, in place of the configuration's data_directory. Without a configuration "
-    "the cluster has this folder's name.",
+    help="Data directory; overrides data_directory of the configuration. Without a configuration, the cluster is "
+    "named after this folder.",
 )
 @click.option(
     "--fresh",
     is_flag=True,
-    help="Throw away what an earlier cluster has left in the data directory, durable sessions and valid publications "
-    "included. Matched output, dead letters and recorded signals stay.",
+    help="Discard the state of an earlier cluster in the data directory, including durable sessions and valid "
+    "publications. Matched output, dead letters and recorded signals are kept.",
 )
 def up(config_path: str | None, port: int | None, directory: str | None, fresh: bool) -> None:
-    """Start a cluster and keep it up until SIGINT (Ctrl-C) or SIGTERM, which end it cleanly; a second one, at once.
+    """Start a cluster and run it until SIGINT (Ctrl-C) or SIGTERM. A second signal skips the clean shutdown.
 
-    Goes on from what the data directory holds, if a cluster was there before: with the sizes that it had last, unless
-    the configuration asks for others than it did then. KITTIWAKE_CONFIG in the environment stands for --config.
+    If the data directory holds an earlier cluster, it resumes with its last layer sizes, unless the configured sizes
+    have changed since. KITTIWAKE_CONFIG is the default for --config.
 
-    Prints one line for each connection point, its URL, when clients can connect; on stderr, the addresses of the web
-    page, what takes long, which processes are lost and when they are back.
+    When clients can connect, the URL of each connection point is printed to stdout. The web page's addresses, slow
+    startup steps, lost processes and recoveries are reported on stderr.
 
     \b
     kittiwake up
-    kittiwake up --port 7500 --directory ~/second      another one beside it
+    kittiwake up --port 7500 --directory ~/second      a second cluster on this machine
     kittiwake up --config cluster.yaml
     """
     path = given_config(config_path)
     config = _placed(load_config(path), path, port, directory)
     if directory is None and path is not None and (kept := kept_directory(path)) is not None:
-        _tell(
-            f"goes on with the data in {kept}, where an earlier version has put them. A relative data_directory counts "
+        _report(
+            f"using the data in {kept}, where an earlier version stored it. A relative data_directory is now resolved "
             f"from the folder of {path}: you can move the data there"
         )
     try:
         run(lambda signals: _up(config, signals, fresh, path))
     except Interrupted:
-        _tell("down")
+        _report("down")
 
 
 def _placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
-    """Return the configuration with the port and data directory of the command line."""
+    """Return the configuration with the --port and --directory overrides applied."""
     if port is not None:
         config = replace(config, client_port=replace(config.client_port, port=port))
     if directory is not None:
@@ -106,17 +106,17 @@ def _placed(config: Config, path: str | None, port: int | None, directory: str |
     return config
 
 
-def _tell(line: str) -> None:
+def _report(line: str) -> None:
     click.echo(f"kittiwake: {line}", err=True)
 
 
 def in_container() -> bool:
-    """Tell whether this process runs in a container, as far as that can be seen."""
+    """Return whether this process appears to run in a container."""
     return any(name in os.environ for name in CONTAINER_VARIABLES) or any(map(os.path.exists, CONTAINER_FILES))
 
 
-def who_gets_in(config: Config) -> list[str]:
-    """Return lines about a cluster that is open to everybody, or that only this container reaches."""
+def access_warnings(config: Config) -> list[str]:
+    """Return warnings if the cluster needs no login, or cannot be reached from outside its container."""
     host = config.client_port.host
     here = is_loopback(host)
     lines = []
@@ -129,7 +129,7 @@ def who_gets_in(config: Config) -> list[str]:
 
 
 def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
-    """Return commands to try next, and how to keep what is matched if the configuration does not say so."""
+    """Return commands to try next, and how to enable the matched output if it is disabled."""
     others = len(running()) > 1
     url = f" --url {endpoints[0]}" if others else ""
     url += " --user NAME" if config.users_file.exists() else ""
@@ -152,7 +152,7 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
 
     begun_s = time.monotonic()
     check_page(config)
-    async with launch(config, fresh=fresh, say=_tell) as broker, web_child(config, _tell) as page:
+    async with launch(config, fresh=fresh, say=_report) as broker, web_child(config, _report) as page:
         signals.arm()
         for endpoint in broker.endpoints:
             click.echo(endpoint)
@@ -165,7 +165,7 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
         )
         hints = _hints(config, broker.endpoints, path)
         page_lines = [] if page is None else address_lines(config, page.url)
-        for line in (*mqtt_line(broker.mqtt_addresses, config), *page_lines, *who_gets_in(config), hints):
+        for line in (*mqtt_line(broker.mqtt_addresses, config), *page_lines, *access_warnings(config), hints):
             click.echo(line, err=True)
         incidents = Incidents()
         heard_s = time.monotonic()
@@ -175,53 +175,53 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
                 lines = incidents.news(await broker.status())
                 heard_s = time.monotonic()
             except KittiwakeError as error:
-                lines = incidents.once([str(error)])  # Ray starts it anew; data flows meanwhile
+                lines = incidents.once([str(error)])  # Ray restarts the coordinator; data keeps flowing
                 if time.monotonic() - heard_s > SILENCE_S:
                     raise KittiwakeError(
                         f"the coordinator has not answered for {SILENCE_S:g} s: {error}; "
-                        f"`kittiwake up` goes on from {config.directory}"
+                        f"`kittiwake up` resumes from {config.directory}"
                     ) from error
             if not await broker.ray_answers():
                 lines += incidents.once([RAY_IS_GONE.format(directory=config.directory)])
             for line in lines:
-                _tell(line)
+                _report(line)
 
 
 def _short(folder: Path) -> str:
-    """Return the folder as people write it."""
-    with contextlib.suppress(ValueError, RuntimeError):  # the folder is not below the home folder, or there is none
+    """Return the path with the home directory abbreviated to `~`."""
+    with contextlib.suppress(ValueError, RuntimeError):  # not under the home directory, or there is none
         return f"~/{folder.relative_to(Path.home())}"
     return str(folder)
 
 
 class Incidents:
-    """Turns status documents into lines about what has happened to a cluster, each line once."""
+    """Turns successive status documents into messages about failures and recoveries, without repeating any."""
 
     def __init__(self) -> None:
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._recovered = 0
         self._incarnation: int | None = None
-        self._goes_on: bool | None = None  # whether it goes on from an earlier run; None until it is known
+        self._resumed: bool | None = None  # whether the cluster resumed an earlier run; None before the first status
 
     def once(self, lines: list[str]) -> list[str]:
-        """Return the lines that were not returned since the last recovery."""
-        new = [line for line in dict.fromkeys(lines) if line not in self._told]
-        self._told.update(new)
+        """Filter out the lines that were already reported since the last recovery."""
+        new = [line for line in dict.fromkeys(lines) if line not in self._reported]
+        self._reported.update(new)
         return new
 
     def news(self, document: dict[str, Any]) -> list[str]:
-        """Return lines for what is new in a status document; for the first one, what the cluster goes on with."""
-        if self._goes_on is None:
-            # Recoveries from the end of the last run are no incidents.
+        """Return messages for the changes since the previous status. The first call reports a resumed cluster."""
+        if self._resumed is None:
+            # Recoveries that restored the previous run at startup are not incidents.
             self._recovered = document.get("recovered", 0)
-            self._goes_on = self._recovered > 0
-            if self._goes_on:
-                return [f"goes on: {what_there_is(document)}", *self.news(document)]
+            self._resumed = self._recovered > 0
+            if self._resumed:
+                return [f"goes on: {summarise(document)}", *self.news(document)]
         lines = [f"lost {name}" for name in lost_members(document)]
         incarnation = document.get("coordinator", {}).get("incarnation")
         if self._incarnation not in (None, incarnation):
             lines.append("the coordinator died, and another process has taken over")
-            self._told.discard(lines[-1])
+            self._reported.discard(lines[-1])
         self._incarnation = incarnation
         recovery = document.get("recovery")
         if recovery is not None:
@@ -232,16 +232,16 @@ class Incidents:
         if recovered > self._recovered:
             for one in document["recoveries"][self._recovered - recovered :]:
                 took = duration(sum(one["phases_ms"].values()))
-                # A recovery may be over between two looks at the cluster.
+                # A recovery may start and finish between two polls.
                 lines += self.once([f"lost {name}" for name in one["replaced"]])
                 lines.append(f"recovered {', '.join(one['replaced'])} in {took}")
-                self._told.clear()
+                self._reported.clear()
             self._recovered = recovered
         return lines
 
 
-def what_there_is(document: dict[str, Any]) -> str:
-    """Return what a cluster has, by its status document, as `2 matchers, 1 durable session`."""
+def summarise(document: dict[str, Any]) -> str:
+    """Summarise a status document, for example `2 matchers, 1 durable session`."""
     layers = Counter(row["layer"] for row in document["members"])
     grid = f" ({grid_words(document['matcher_grid'])})" if has_copies(document) else ""
     parts = [

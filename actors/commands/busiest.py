@@ -1,4 +1,4 @@
-"""`kittiwake busiest`: which subscriptions cost most."""
+"""`kittiwake busiest`: lists the subscriptions that match most often."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 
 
-@click.command(short_help="Show which subscriptions most notifications are for.")
-@click.option("--top", default=20, show_default=True, type=click.IntRange(1, 50), help="How many to show.")
+@click.command(short_help="Show the subscriptions that match most often.")
+@click.option("--top", default=20, show_default=True, type=click.IntRange(1, 50), help="Subscriptions to show.")
 @json_option
 @cluster_option
 def busiest(top: int, config_path: str | None, as_json: bool) -> None:
-    """Show the subscriptions that match most often; what a subscription costs grows with that.
+    """Show the subscriptions that match most often, and therefore cost the most.
 
-    From a sample at each matcher, which fades: subscriptions with less than about one in a thousand of its matches are
-    not seen.
+    The rates are estimated from a decaying sample at each matcher. A subscription with less than about 0.1 % of a
+    matcher's matches is not listed.
 
     \b
     kittiwake busiest
@@ -39,7 +39,7 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
 
 
 def describe(document: dict[str, Any]) -> str:
-    """Return the answer as text: a table, and what it is a part of."""
+    """Format the busiest subscriptions as a table below the total match rate."""
     rows: list[tuple[str, ...]] = [("CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S")]
     for one in document["subscriptions"]:
         rows.append(

@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler plan`: how many slices a load would need, before there is such a load."""
+"""`kittiwake autoscaler plan`: estimates the number of slices that a future load needs."""
 
 from __future__ import annotations
 
@@ -17,21 +17,25 @@ if TYPE_CHECKING:
     from autoscaler.policy import ScalingPolicy
 
 TARGET = 0.6
-"""Useful share of the busiest slice where no policy says another."""
+"""Default target utilisation of the busiest slice, used if the policy sets none."""
 SUBSCRIPTIONS_EACH = 400_000
-"""Subscriptions of a partition where no policy is given."""
+"""Subscriptions per matcher partition, used if no policy is given."""
 
 
 @click.command(short_help="Size a cluster for a load.")
 @click.option("--interest", type=click.Path(dir_okay=False), metavar="FILE", help="The summary of `analyse interest`.")
-@click.option("--rate", type=click.FloatRange(min=0, min_open=True), help="Publications a second.")
-@click.option("--subscriptions", type=click.IntRange(min=0), help="Subscriptions, of all clients.")
-@click.option("--notifications", type=click.FloatRange(min=0), help="Notifications for each publication.")
-@click.option("--changes", type=click.FloatRange(min=0), default=0.0, help="Subscription changes a second.")
+@click.option("--rate", type=click.FloatRange(min=0, min_open=True), help="Publications per second.")
+@click.option("--subscriptions", type=click.IntRange(min=0), help="Total number of subscriptions.")
+@click.option("--notifications", type=click.FloatRange(min=0), help="Notifications per publication.")
+@click.option("--changes", type=click.FloatRange(min=0), default=0.0, help="Subscription changes per second.")
 @click.option(
-    "--policy", "policy_path", type=click.Path(dir_okay=False), metavar="FILE", help="Targets, limits, prices."
+    "--policy",
+    "policy_path",
+    type=click.Path(dir_okay=False),
+    metavar="FILE",
+    help="Policy with targets, limits and prices.",
 )
-@click.option("--on", "recording", type=click.Path(), metavar="RECORDING", help="Learn from recorded signals first.")
+@click.option("--on", "recording", type=click.Path(), metavar="RECORDING", help="Fit the model to recorded signals.")
 @json_option
 def plan(
     interest: str | None,
@@ -43,10 +47,10 @@ def plan(
     recording: str | None,
     as_json: bool,
 ) -> None:
-    """Tell how many slices of each layer a load would need, and why, by the capacity model.
+    """Estimate with the capacity model how many slices of each layer a load needs, and explain why.
 
-    The load is that of an --interest summary, --rate, --subscriptions and --notifications going before what it says.
-    Without --on the costs of a publication are those of another machine, and said to be.
+    The load comes from the --interest summary; --rate, --subscriptions and --notifications override its values. Without
+    --on, the model uses costs measured on a reference machine, and the output notes this.
 
     \b
     kittiwake autoscaler plan --rate 20000 --subscriptions 1000000 --notifications 5
@@ -59,7 +63,7 @@ def plan(
     summary = None if interest is None else load_interest(interest)
     given = summary.load if summary is not None else None
     if rate is None and given is None:
-        raise click.UsageError("what is to be carried? give --interest or --rate")
+        raise click.UsageError("no load is given; use --interest or --rate")
     load = Load(
         rate if rate is not None else given.publications_per_s if given else 0.0,
         subscriptions if subscriptions is not None else given.subscriptions if given else 0.0,
@@ -67,7 +71,7 @@ def plan(
         changes,
     )
     if not load.publications_per_s:
-        raise click.UsageError(f"{interest} speaks of no publications; give --rate")
+        raise click.UsageError(f"{interest} reports no publications; use --rate")
     capacity = FittedCapacity(summary)
     if recording is not None:
         from actors.storage.recording import Recording
@@ -80,7 +84,7 @@ def plan(
 
 
 def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> dict[str, Any]:
-    """Return the plan and what it rests on, as JSON has it."""
+    """Return the capacity plan and its assumptions as a JSON document."""
     from autoscaler.inputs.signals import LAYERS
     from autoscaler.model.capacity import COUNT_MAX
     from autoscaler.policy import Utilization
@@ -138,7 +142,7 @@ def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:
 
 
 def lines(document: dict[str, Any]) -> list[str]:
-    """Return the plan for people."""
+    """Format the capacity plan as lines of text."""
     load = document["load"]
     found = [
         f"{load['publications_per_s']:,.0f} publications/s, {load['subscriptions']:,.0f} subscriptions, "
@@ -149,7 +153,7 @@ def lines(document: dict[str, Any]) -> list[str]:
         found.append(f"  {layer.replace('_', ' ') + 's':18} {count:>4}   {one['reason']}")
     weakest = document["weakest"].replace("_", " ")
     found.append(
-        f"Together they carry up to {document['capacity_per_s']:,.0f} publications/s; the {weakest}s end first."
+        f"Together they carry up to {document['capacity_per_s']:,.0f} publications/s; the {weakest}s saturate first."
     )
     grid = document["matcher_grid"]
     scale = f"matchers={grid['partitions']} matcher_copies={grid['copies']}"

@@ -1,4 +1,4 @@
-"""Makes certificates to try TLS with: one for the broker, and the authority that signs it and nothing else."""
+"""Generates trial TLS certificates: a server certificate, and a single-use certificate authority that signs it."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 DAYS = 365
-"""How long they are good."""
+"""Validity period of the certificates."""
 EARLIER = timedelta(hours=1)
-"""They are good from before they are made, as the clocks of other machines may be slow."""
+"""Certificates are backdated by this much, because the clocks of other machines may be behind."""
 THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
-"""Names that each certificate has as well, for commands on the broker's own machine."""
+"""Names added to every certificate, so that commands on the broker's machine can connect."""
 
 
 class Certificates(NamedTuple):
-    """What to write into the files, in PEM.
-
-    authority: what clients trust. server, key: of the connection points. until: the end of both.
-    """
+    """A generated set of certificates, in PEM format."""
 
     authority: bytes
+    """The CA certificate, which clients must trust."""
     server: bytes
     key: bytes
     until: datetime
+    """When both certificates expire."""
 
 
 def new_certificates(hosts: Sequence[str]) -> Certificates:
-    """Return a certificate for these DNS names and IP addresses. The authority's own key is thrown away.
+    """Generate a CA and a server certificate for these DNS names and IP addresses. The CA's key is discarded.
 
-    Raises: ValueError for a host that cannot stand in a certificate.
+    Raises:
+        ValueError: A host is neither a valid DNS name nor a usable IP address.
     """
     begin = datetime.now(UTC).replace(microsecond=0)
     until = begin + timedelta(days=DAYS)
@@ -79,14 +79,14 @@ def new_certificates(hosts: Sequence[str]) -> Certificates:
 
 
 def _name(host: str) -> x509.GeneralName:
-    """Return an IP address or a DNS name. Raises ValueError."""
+    """Convert a host to an X.509 IP address or DNS name. Raises ValueError if it is neither."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         pass
     else:
         if address.is_unspecified:
-            raise ValueError(f"{host} stands for every address of a machine; name those that clients connect to")
+            raise ValueError(f"{host} is a wildcard address; name the addresses that clients connect to")
         return x509.IPAddress(address)
     try:
         name = host.encode("idna").decode().lower()

@@ -1,4 +1,4 @@
-"""`kittiwake check`: what a filter means, and what of a file it would match. Needs no cluster."""
+"""`kittiwake check`: validates a filter and counts its matches in a file. Needs no cluster."""
 
 from __future__ import annotations
 
@@ -23,19 +23,20 @@ from cluster.readings.source import Publication
 
 @click.command(short_help="Check a filter, and try it on a file.")
 @click.argument("filter", metavar="FILTER")
-@click.option("--against", type=click.Path(), metavar="PATH", help="Count what it matches in a file or folder.")
-@click.option("--format", type=click.Choice(FORMATS), help="The format of PATH; without it, what its name says.")
+@click.option("--against", type=click.Path(), metavar="PATH", help="Count the matches in a file or folder.")
+@click.option("--format", type=click.Choice(FORMATS), help="The format of PATH. Default: detected from its name.")
 @context_option
 @table_options
 @click.pass_context
 def check(
     ctx: click.Context, filter: str, against: str | None, format: str | None, context: Context, table: TableOptions
 ) -> None:
-    """Check FILTER as a cluster with default limits would: print it in its canonical spelling, its normal form (it
-    matches when one of the lines holds), and its cost; and the rule behind `then`, if it has one.
+    """Validate FILTER against the default limits of a cluster.
 
-    A filter that is refused gives exit code 1, the reason, and a caret under the place. So do lines of PATH that
-    cannot be read. Where nothing matches, it is said which attributes are missing, or are text.
+    Prints the filter's canonical form, its normal form (the filter matches if any one line is true), its cost, and the
+    rule after `then`, if any. If nothing in PATH matches, the attributes that are missing or hold text are listed.
+
+    Exit code 1 if the filter is invalid (a caret marks the position) or if lines of PATH cannot be read.
 
     \b
     kittiwake check 'no2 > 40 and station starts_with "Pza"'
@@ -70,20 +71,19 @@ def check(
 
 @dataclass(slots=True)
 class FilterCounts:
-    """How a filter fared with many readings.
-
-    readings: those that a cluster with default limits takes. refused: reason -> how many it does not take.
-    seen:     the attributes of those before the first match.
-    """
+    """The result of applying a filter to many readings."""
 
     readings: int = 0
+    """Number of readings that a cluster with default limits would accept."""
     matching: int = 0
     refused: Counter[str] = field(default_factory=Counter)
+    """Number of rejected readings, by reason."""
     seen: Seen = field(default_factory=Seen)
+    """Attributes of the readings before the first match, used to explain why nothing matches."""
 
 
 def count(filter: Filter, readings: Readings) -> FilterCounts:
-    """Return how many readings the filter matches, as a cluster would."""
+    """Count the readings that the filter matches, skipping those that a cluster would reject."""
     counts = FilterCounts()
     for reading in readings:
         reason = "" if _is_small(reading) else _refusal(reading)
@@ -99,15 +99,15 @@ def count(filter: Filter, readings: Readings) -> FilterCounts:
 
 
 def _is_small(reading: Publication) -> bool:
-    """Tell whether a reading is far within all limits."""
+    """Return whether a reading is so small that it cannot exceed a default limit."""
     return len(reading) <= 256 and all(
         len(name) <= 64 and (type(value) is not str or len(value) <= 2_048) for name, value in reading.items()
     )
 
 
 def _refusal(reading: Publication) -> str:
-    """Return why a cluster with default limits refuses a reading; nothing if it takes it."""
-    from cluster.client.attributes import AttributePacker  # loads the whole client, which few readings need
+    """Return why a cluster with default limits would reject the reading, or "" if it would accept it."""
+    from cluster.client.attributes import AttributePacker  # slow to import, and rarely needed
 
     try:
         AttributePacker().pack(reading)

@@ -1,9 +1,8 @@
-"""Which cluster a command is for. The one place that decides it, for `--config` and for `--url` alike.
+"""Selects the cluster that a command addresses, for both `--config` and `--url`.
 
-What is given goes first: the option, then KITTIWAKE_URL and KITTIWAKE_CONFIG in the environment. Otherwise it is the
-cluster that runs on this machine. Of several it is the one that KITTIWAKE_URL leads to, else the one that needs no
-option, as it has the default data directory or address; the others are named on stderr. Where nothing tells, the
-command says which there are and ends.
+An explicit option wins, then KITTIWAKE_URL or KITTIWAKE_CONFIG, then the cluster that runs on this machine. If several
+run, the command uses the one at KITTIWAKE_URL, or else the one with the default data directory or address, and lists
+the others on stderr. If the choice is still ambiguous, the command lists the clusters and fails.
 """
 
 from __future__ import annotations
@@ -24,17 +23,21 @@ URL_VARIABLE = "KITTIWAKE_URL"
 
 
 def given_config(path: str | None) -> str | None:
-    """Return what --config says, or KITTIWAKE_CONFIG without it; None if neither does."""
+    """Return the value of --config, falling back to KITTIWAKE_CONFIG, or None if neither is set."""
     return path or os.environ.get(CONFIG_VARIABLE) or None
 
 
 def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True) -> Config:
-    """Return the settings of the cluster that a command is for; the defaults where none runs and none is named.
+    """Return the configuration of the selected cluster, or the defaults if none is named or running.
 
-    path:   what --config says: a YAML file, the data directory of a cluster that runs, or its name.
-    surely: False for a command that also works without a cluster: where several run it takes the defaults.
-    guarded: as for `load_config`.
-    Raises: KittiwakeError if several run and nothing tells which is meant; ConfigError for a file that is wrong.
+    Args:
+        path: The value of --config: a YAML file, or the data directory or name of a running cluster.
+        surely: If False, return the defaults when the choice is ambiguous. For commands that need no cluster.
+        guarded: Passed to `load_config`.
+
+    Raises:
+        KittiwakeError: Several clusters are running and the choice is ambiguous.
+        ConfigError: The configuration file is invalid.
     """
     given = given_config(path)
     if given is not None:
@@ -54,7 +57,7 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
 
 
 def chosen_url() -> str:
-    """Return where to connect if no option and no KITTIWAKE_URL says it. Raises as `chosen_config`."""
+    """Return the URL to use if neither --url nor KITTIWAKE_URL is set. Raises like `chosen_config`."""
     given = given_config(None)
     if given is not None:
         config = named_config(given)
@@ -67,14 +70,15 @@ def chosen_url() -> str:
     _name_others(one, [f"--url {_url_of(other)}" for other in found if other is not one])
     url = _url_of(one)
     if not _default_address(one):
-        _tell(f"cluster {one.run.name!r} at {url}")
+        _report(f"cluster {one.run.name!r} at {url}")
     return url
 
 
 def named_config(given: str, *, guarded: bool = True) -> Config:
-    """Return the settings of a YAML file, or of the running cluster with this data directory or name.
+    """Return the configuration in a YAML file, or that of the running cluster with this data directory or name.
 
-    Raises: ConfigError, as `load_config`, if it is none of them.
+    Raises:
+        ConfigError: No such file or cluster exists, or the file is invalid.
     """
     path = Path(given).expanduser()
     if path.is_file():
@@ -94,11 +98,14 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
 
 
 def choose(found: list[Running], option: str, *usual: Callable[[Running], bool]) -> Running | None:
-    """Return the cluster that a command is for, None if none runs.
+    """Select one of the running clusters, or return None if there are none.
 
-    Raises: KittiwakeError if several run and nothing tells which is meant.
-    option: the option that chooses one, for the error.
-    usual:  tests for the cluster that needs no option, the decisive one first.
+    Args:
+        option: The option to suggest in the error message.
+        usual: Predicates that identify the default cluster, in order of priority.
+
+    Raises:
+        KittiwakeError: Several clusters are running and the choice is ambiguous.
     """
     if len(found) < 2:
         return found[0] if found else None
@@ -110,34 +117,34 @@ def choose(found: list[Running], option: str, *usual: Callable[[Running], bool])
 
 
 def running_in(directory: Path, found: list[Running]) -> Running | None:
-    """Return the cluster that has this data directory, by whatever path it is reached."""
+    """Return the running cluster that uses this data directory, resolving symbolic links."""
     listed = (one for one in found if one.config.directory.resolve() == directory.resolve())
     return next(listed, None) or running_at(directory.absolute())
 
 
 def spelling(one: Running, found: list[Running]) -> str:
-    """Return what to write after --config for a cluster: its name, or its data directory if others have the name."""
+    """Return the --config value that selects a cluster: its name, or its data directory if the name is not unique."""
     names = [each.run.name for each in found]
     return one.run.name if names.count(one.run.name) == 1 else str(one.config.directory)
 
 
 def these_run(found: list[Running]) -> str:
-    """Return a line for each cluster, which begins with what --config takes for it."""
+    """Format one line per cluster, starting with the --config value that selects it."""
     return "".join(f"\n  {spelling(one, found)}  at {_url_of(one)}, data in {one.config.directory}" for one in found)
 
 
 def _name_others(one: Running, options: list[str]) -> None:
-    """Say which cluster the command is for if others run. options: those that choose each of the others."""
+    """If other clusters are running, print which one was selected and the options that select the others."""
     if options:
-        _tell(f"this is cluster {one.run.name!r}; others run here: {', '.join(options)}")
+        _report(f"this is cluster {one.run.name!r}; others run here: {', '.join(options)}")
 
 
-def _tell(line: str) -> None:
-    """Say something once on stderr, however often a command asks."""
+def _report(line: str) -> None:
+    """Print a line to stderr, at most once per command."""
     context = click.get_current_context(silent=True)
-    told = set() if context is None else context.find_root().meta.setdefault(__name__, set())
-    if line not in told:
-        told.add(line)
+    reported = set() if context is None else context.find_root().meta.setdefault(__name__, set())
+    if line not in reported:
+        reported.add(line)
         click.echo(f"kittiwake: {line}", err=True)
 
 
@@ -155,7 +162,7 @@ def _is_at_variable(one: Running) -> bool:
 
 
 def _serves(one: Running, url: str) -> bool:
-    """Tell whether one of a URL's addresses is one of the cluster's."""
+    """Return whether any address in the URL belongs to the cluster."""
     try:
         wanted = {_from_here(*address) for address in parse_url(url)}
     except KittiwakeError:
@@ -164,12 +171,12 @@ def _serves(one: Running, url: str) -> bool:
 
 
 def _addresses_of(one: Running) -> list[tuple[str, int]]:
-    """Return where this machine reaches the connection points."""
+    """Return the addresses at which this machine reaches the cluster's connection points."""
     return [_from_here(*address) for endpoint in one.run.endpoints for address in parse_url(endpoint)]
 
 
 def _from_here(host: str, port: int) -> tuple[str, int]:
-    """Return an address with the host that stands for all of a machine's, or has a name, as a loopback address."""
+    """Replace a wildcard host or `localhost` with the loopback address."""
     return {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "localhost": "127.0.0.1", "::": "::1"}.get(host, host), port
 
 
@@ -180,6 +187,6 @@ def _url_of(one: Running) -> str:
 
 
 def _configured_url(config: Config) -> str:
-    """Return where a configuration has its first connection point."""
+    """Return the URL of the first connection point according to the configuration."""
     port = config.client_port
     return join_url([_from_here(port.host, port.port)], tls=port.tls is not None) if port.port else DEFAULT_URL

@@ -1,4 +1,4 @@
-"""`kittiwake completion`: the shell's script for completing kittiwake's commands and options."""
+"""`kittiwake completion`: prints a shell completion script."""
 
 from __future__ import annotations
 
@@ -22,5 +22,5 @@ def completion(ctx: click.Context, shell: str) -> None:
     kind = get_completion_class(shell)
     assert kind is not None, f"click completes {shell}"
     complete = kind(ctx.find_root().command, {}, "kittiwake", "_KITTIWAKE_COMPLETE")
-    # Not `complete.source()`: for bash that starts a bash to ask its version, which is not needed to print.
+    # `complete.source()` would needlessly start a bash process to check its version.
     click.echo(complete.source_template % complete.source_vars())

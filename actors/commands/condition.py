@@ -1,4 +1,4 @@
-"""`kittiwake condition`: the rules that the cluster runs itself."""
+"""`kittiwake condition`: manages conditions, the named rules that the cluster runs."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def _ask(config_path: str | None, question: Callable[[Admin], Awaitable[T]]) -> T:
+def _ask(config_path: str | None, request: Callable[[Admin], Awaitable[T]]) -> T:
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> T:
         from actors.commands.asking import open_admin
 
-        return await question(open_admin(config))
+        return await request(open_admin(config))
 
     return run(ask)
 
 
 @click.group(short_help="Define virtual sensors and alarms that the cluster runs.")
 def condition() -> None:
-    """Define conditions: rules that the cluster runs without a client, and whose results it publishes.
+    """Manage conditions: named rules that the cluster runs without a client, and whose results it publishes.
 
     \b
     kittiwake condition define warm 'temp is number then when temp > 8 lasting 10m per truck'
@@ -42,14 +42,14 @@ def condition() -> None:
     """
 
 
-@condition.command(short_help="Have the cluster run a rule and publish its results.")
+@condition.command(short_help="Define a rule whose results the cluster publishes.")
 @click.argument("name")
 @click.argument("filter")
-@click.option("--of", "sources", multiple=True, metavar="NAME", help="Take this condition's results, not readings.")
+@click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
 @click.option("--replace", is_flag=True, help="Replace a different condition of this name; its state is discarded.")
 @cluster_option
 def define(name: str, filter: str, sources: tuple[str, ...], replace: bool, config_path: str | None) -> None:
-    """Define the condition NAME. FILTER has a rule behind `then`. Defining the same again changes nothing.
+    """Define the condition NAME. FILTER must have a rule after `then`. Repeating a definition has no effect.
 
     \b
     kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
@@ -83,7 +83,7 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
 @json_option
 @cluster_option
 def show(name: str, config_path: str | None, as_json: bool) -> None:
-    """Show the condition NAME: what it sees, where it runs or why it does not, and who takes its results.
+    """Show the condition NAME: its input, where it runs or why it does not, and which conditions use its results.
 
     \b
     kittiwake condition show centre
@@ -100,7 +100,7 @@ def show(name: str, config_path: str | None, as_json: bool) -> None:
 @click.argument("name")
 @cluster_option
 def remove(name: str, config_path: str | None) -> None:
-    """Remove the condition NAME, its state, and its results that are valid.
+    """Remove the condition NAME, its state and its retained (valid) results.
 
     \b
     kittiwake condition remove centre
@@ -110,6 +110,6 @@ def remove(name: str, config_path: str | None) -> None:
 
 
 def _cell(value: object) -> str:
-    """Return a value for a terminal: a dash for nothing, and users' control characters as escapes."""
+    """Format a table cell: a dash for an empty value, and control characters escaped."""
     text = ", ".join(value) if isinstance(value, list) else "" if value is None else str(value)
     return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text) or "-"

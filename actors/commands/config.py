@@ -1,4 +1,4 @@
-"""`kittiwake config`: the example files that come with Kittiwake, and a systemd unit for the broker."""
+"""`kittiwake config`: prints or copies the bundled example files, and generates a systemd unit."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from actors.commands.operations import table
 
 HERE = Path(__file__).resolve()
 PLACES = (HERE.parents[2] / "configs", HERE.parents[2] / "kittiwake" / "configs")
-"""The folder of the example files: in a checkout, and in an installed package."""
+"""Where the example files are stored in a checkout, and in an installed package."""
 KINDS = (".yaml", ".yml", ".json")
 
 MADE = {
     "settings": "Every setting of a cluster, with its default and what it means.",
-    "service": "A systemd unit that starts the broker with the machine.",
+    "service": "A systemd unit that starts the broker at boot.",
 }
-"""What is shown beside the files."""
+"""Names and descriptions of the generated examples, which are listed after the files."""
 
 SERVICE = """\
-# Starts Kittiwake with the machine, and again when it fails. As a service of your own account:
+# Starts Kittiwake at boot, and restarts it if it fails. To install it as a user service:
 #   kittiwake config show service > ~/.config/systemd/user/kittiwake.service
 #   systemctl --user enable --now kittiwake
-#   loginctl enable-linger            # it runs without you being logged in
-# For the whole machine: /etc/systemd/system/kittiwake.service, with User=NAME below [Service],
+#   loginctl enable-linger            # keep it running after you log out
+# As a system service: /etc/systemd/system/kittiwake.service, with User=NAME below [Service],
 # WantedBy=multi-user.target, and systemctl without --user.
 [Unit]
 Description=Kittiwake, a broker for sensor data
@@ -39,7 +39,7 @@ After=network.target
 ExecStart={command}
 Restart=on-failure
 RestartSec=5
-# The command ends its own processes; what is left after the time below is killed.
+# The command stops its own processes. Any that remain after the timeout are killed.
 KillMode=mixed
 TimeoutStopSec=120
 SuccessExitStatus=143
@@ -50,9 +50,9 @@ WantedBy=default.target
 """
 
 
-@click.group(short_help="Show example settings, boards, alert rules, a systemd unit.")
+@click.group(short_help="Show example settings, dashboards and a systemd unit.")
 def config() -> None:
-    """Show or copy the example files that come with Kittiwake: clusters, scaling policies, alert rules, dashboards.
+    """Show or copy the bundled example files: cluster configurations, scaling policies, alert rules and dashboards.
 
     \b
     kittiwake config list
@@ -69,7 +69,7 @@ def list_files() -> None:
     click.echo(table([*rows, *MADE.items()]))
 
 
-@config.command(short_help="Print one of them.")
+@config.command(short_help="Print an example file.")
 @click.argument("name")
 @click.option(
     "--config",
@@ -79,15 +79,15 @@ def list_files() -> None:
     help="With `service`: the cluster's YAML file that the unit starts.",
 )
 def show(name: str, config_path: str | None) -> None:
-    """Print the example file NAME, as `kittiwake config list` names it.
+    """Print the example file NAME. `kittiwake config list` shows the names.
 
-    `settings` are all that a cluster's YAML file may say, `service` is a systemd unit.
+    `settings` prints every configuration key with its default, and `service` prints a systemd unit.
     """
     if name == "service":
         click.echo(SERVICE.format(command=_unit_command(config_path)), nl=False)
         return
     if config_path is not None:
-        raise click.UsageError("--config goes with `service` alone")
+        raise click.UsageError("--config applies only to `service`")
     if name == "settings":
         from actors.commands.settings import as_yaml
 
@@ -96,10 +96,10 @@ def show(name: str, config_path: str | None) -> None:
     click.echo(_found(name).read_text(encoding="utf-8"), nl=False)
 
 
-@config.command(short_help="Copy all of them into a folder.")
+@config.command(short_help="Copy all example files into a folder.")
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
 def copy(folder: Path) -> None:
-    """Copy all example files into FOLDER, as Prometheus and Grafana read them. Files that are there already stay."""
+    """Copy all example files into FOLDER, in the layout that Prometheus and Grafana expect. Existing files are kept."""
     root = _root()
     kept = 0
     for path in _files().values():
@@ -109,7 +109,7 @@ def copy(folder: Path) -> None:
             continue
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, target)
-    stayed = f"; {kept} that were there stay as they are" if kept else ""
+    stayed = f"; {kept} existing files kept" if kept else ""
     click.echo(f"{len(_files()) - kept} files copied to {folder}{stayed}", err=True)
 
 
@@ -121,7 +121,7 @@ def _root() -> Path:
 
 
 def _files() -> dict[str, Path]:
-    """Return the example files by name: the path in their folder without its ending, as `rules/alerts`."""
+    """Return the example files by name. A name is the relative path without its extension, such as `rules/alerts`."""
     root = _root()
     paths = sorted(
         (path for path in root.rglob("*") if path.suffix in KINDS),
@@ -131,7 +131,7 @@ def _files() -> dict[str, Path]:
 
 
 def _found(name: str) -> Path:
-    """Return the file of a name: `rules/alerts`, `alerts`, `alerts.yml` and `configs/rules/alerts.yml` are the same."""
+    """Find an example file. `rules/alerts`, `alerts`, `alerts.yml` and `configs/rules/alerts.yml` are equivalent."""
     files = _files()
     wanted = Path(name.removeprefix("configs/"))
     if wanted.suffix in KINDS:
@@ -145,14 +145,14 @@ def _found(name: str) -> Path:
 
 
 def _first_line(path: Path) -> str:
-    """Return what a file's first comment says, or a board's title."""
+    """Return the comment in a file's first line. A file without one is described as a dashboard."""
     with path.open(encoding="utf-8") as lines:
         first = lines.readline().strip()
     return first.removeprefix("# ") if first.startswith("#") else "A Grafana dashboard."
 
 
 def _unit_command(config_path: str | None) -> str:
-    """Return the command line of the unit: systemd wants an absolute path, and reads `%` and `$` as its own signs."""
+    """Return the unit's ExecStart line, with absolute paths and with `%` and `$` escaped for systemd."""
     here = shutil.which(sys.argv[0]) or shutil.which("kittiwake")
     command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-m", "actors.cli"]
     if config_path is not None:

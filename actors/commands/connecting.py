@@ -1,4 +1,4 @@
-"""Connects a command to the cluster, and says so when that takes long."""
+"""Connects a command to the cluster, and reports progress if connecting is slow."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ PASSWORD_VARIABLE = "KITTIWAKE_PASSWORD"
 
 @contextlib.asynccontextmanager
 async def connected(options: ClientOptions) -> AsyncIterator[Client]:
-    """Yield a client that is connected, as `connect` does."""
+    """Yield a connected client, prompting for a password if one is needed."""
     from cluster.client import connect
 
-    password = None  # that of the environment
+    password = None  # the client then reads KITTIWAKE_PASSWORD
     if options.user is not None and not os.environ.get(PASSWORD_VARIABLE):
         password = _asked_password(options.user)
     progress = StepProgress(lambda line: click.echo(f"kittiwake: {line}", err=True))
@@ -48,7 +48,7 @@ async def connected(options: ClientOptions) -> AsyncIterator[Client]:
 
 
 def _asked_password(user: str) -> str:
-    """Return what somebody types at the terminal, also where stdin is a file. Raises CommandFailure without one."""
+    """Prompt for a password on the terminal, even if stdin is redirected. Raises CommandFailure without a terminal."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError as error:

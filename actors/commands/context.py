@@ -1,4 +1,4 @@
-"""`--context` and `--context-from`: the values of `$names` in the filters of a command."""
+"""The options `--context` and `--context-from`, which give values to the `$name` variables in a filter."""
 
 from __future__ import annotations
 
@@ -37,19 +37,21 @@ context_option = click.option(
     metavar="NAME=VALUE",
     multiple=True,
     callback=_read_context,
-    help="The value of $NAME in a filter: a number, true, false, or else text. Once for each name.",
+    help="The value of $NAME in a filter: a number, true, false, or text. Repeat for each name.",
 )
 
 
 def check_names(text: str, context: Context) -> None:
-    """Raise FilterError for the first `$name` in a text that has no value."""
+    """Raise FilterError for the first `$name` in the filter that has no value in the context."""
     for name in names_in(text):
         if name not in context:
             raise FilterError(f"${name} has no value: add --context {name}=VALUE", position=text.index(f"${name}"))
 
 
 def filter_in_context(text: str, context: Context) -> Filter:
-    """Return a filter with the values in place of its `$names`. Raises FilterError, also if one has no value."""
+    """Parse a filter and substitute its `$name` variables. Raises FilterError if it is invalid or a value is
+    missing.
+    """
     if not names_in(text):
         return parse(text)
     template = template_of_text(text)
@@ -58,12 +60,12 @@ def filter_in_context(text: str, context: Context) -> Filter:
 
 
 def filter_in_any_context(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Return a filter that matches whatever this one can match with some values. Raises FilterError."""
+    """Parse a filter and widen it to match whatever it could match under any context. Raises FilterError."""
     return Filter.from_tree(widest(template_of_text(text, limits)), limits) if names_in(text) else parse(text, limits)
 
 
 async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> None:
-    """Set these names from each line of a stream, a JSON object, until it ends; report bad lines and go on."""
+    """Update the client's context from a stream of JSON lines, using only `names`. Report and skip invalid lines."""
     from actors.commands.publish import read_lines
 
     async for lines in read_lines(stream):
@@ -79,4 +81,4 @@ async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> 
             except (msgspec.DecodeError, RecursionError, UnicodeError, FilterError) as error:
                 click.echo(f"--context-from, line {number}: {error}", err=True)
             except ConnectionLostError:
-                return  # the subscription ends with the same error, which the command reports
+                return  # the subscription fails with the same error, which the command reports

@@ -1,4 +1,4 @@
-"""`kittiwake demo`."""
+"""`kittiwake demo`: parses the options and runs `actors.demo`."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ from actors.commands.options import config_option
 from actors.commands.running import run
 
 
-@click.command(short_help="See it work: a cluster, six subscribers, real or made-up readings.")
+@click.command(short_help="Run a cluster with six subscribers on sample readings.")
 @click.option(
     "--data",
     type=click.Path(),
     metavar="DIR",
-    help="Replay a folder in the format of Madrid's air-quality files; without it, made-up readings of a city.",
+    help="Replay a folder in the format of Madrid's air-quality files. Default: generated readings.",
 )
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Publish N readings; without it, 100,000 made-up ones or the whole folder.",
+    help="Publish N readings. Default: 100,000 generated readings, or the whole --data folder.",
 )
 @click.option(
     "--report",
     "report",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Write the matched output to DIR/output and, at the end, DIR/report.html on it.",
+    help="Write the matched output to DIR/output and a report on it to DIR/report.html.",
 )
 @click.option(
     "--stay/--once",
     default=None,
-    help="After the comparison, go on replaying the city for the web page until Ctrl-C, or end. It stays if it runs in "
-    "a terminal without --limit and --report.",
+    help="After the comparison, keep replaying the city for the web page until Ctrl-C, or exit. Default: --stay in "
+    "a terminal, unless --limit or --report is given.",
 )
 @click.option("--open", "opens", is_flag=True, help="Open the web page in a browser.")
 @config_option
@@ -51,14 +51,16 @@ def demo(
     opens: bool,
     config_path: str | None,
 ) -> None:
-    """Start a cluster on this machine, subscribe six clients with typical interests, publish readings at full speed,
-    and compare what each got with what a plain evaluation of its filter says. Then the city goes on as a live map in
-    the browser, an hour a second, while the cluster grows by a matcher.
+    """Run a self-checking demo on this machine.
 
-    Exit code 0 if every delivered set is equal, nothing came twice or out of order; else 1.
+    Starts a cluster, subscribes six clients with typical filters, publishes readings at full speed, and compares each
+    client's notifications with a direct evaluation of its filter. It then replays the city on a live map in the
+    browser, one hour per second, while the cluster adds a matcher.
 
-    With --report a seventh client wants everything, a matcher joins and leaves meanwhile, and Spark makes a page of
-    what the cluster has written: a map, plots and tables of the readings, and the delay around each change.
+    Exit code 0 if every client received exactly the expected readings, once and in order; otherwise 1.
+
+    With --report, a seventh client subscribes to everything, a matcher joins and leaves during the run, and Spark
+    builds an HTML report from the matched output: a map, charts, tables, and the latency around each change.
 
     \b
     kittiwake demo --open
@@ -73,7 +75,7 @@ def demo(
         from actors.commands.analyse import check_analytics
         from cluster.spark.jobs.options import folder_of
 
-        check_analytics()  # before anything starts: what is missing is better said now
+        check_analytics()  # report missing packages before the cluster starts
         folder_of(report)
     if stay is None:
         stay = sys.stdin.isatty() and sys.stdout.isatty() and limit is None and report is None
@@ -91,12 +93,12 @@ def demo(
 def _open_in_browser(url: str) -> None:
     import webbrowser
 
-    # On a thread, as some browsers return only when they are closed.
+    # Use a thread, because with some browsers the call blocks until the browser exits.
     threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
 
 
 def write_report(folder: Path, data: str | None, operations: list[dict[str, Any]]) -> Path:
-    """Make the page of the log that the demo has left below a folder; return its path."""
+    """Build the HTML report from the demo's matched output in `folder`, and return its path."""
     from actors.commands.analyse import make_report
     from actors.commands.analyse_options import named_operations
     from actors.demo.proof import OUTPUT

@@ -1,4 +1,4 @@
-"""The type of options that take a duration: `90`, `90s`, `10m`, `1h`, `2d`."""
+"""The click type for durations such as `90`, `90s`, `10m`, `1h` and `2d`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from cluster.duration import seconds_of
 
 
 class DurationType(click.ParamType):  # type: ignore[type-arg]
-    """Gives seconds, `inf` included. least: the shortest that is allowed."""
+    """Converts a duration to seconds. Accepts `inf`, and rejects values below `least`."""
 
     name = "duration"
 
@@ -16,7 +16,7 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]
         self._least = least
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the seconds; fail with what is allowed."""
+        """Return the duration in seconds, or fail with a usage error."""
         name = "the duration" if param is None else param.opts[-1]
         try:
             seconds = seconds_of(value, name) if isinstance(value, str | int | float) else float("nan")

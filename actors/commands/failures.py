@@ -1,4 +1,4 @@
-"""Expected trouble, on the command line: one line on stderr and an exit code, never a stack trace."""
+"""Reports expected errors as one line on stderr and an exit code, without a stack trace."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ EXTRA_OF = {
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
     "aiohttp": "web",
 }
-"""Modules that the base installation lacks, and the extra that brings them; pyarrow is in both."""
-_SHOWN = 100  # characters of a filter around the place of trouble
+"""The package extra to suggest for each optional module."""
+_SHOWN = 100  # characters of a filter shown around an error
 
 
 class Interrupted(Exception):
-    """A signal ended the command before it was done."""
+    """A signal interrupted the command."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -32,14 +32,14 @@ class Interrupted(Exception):
 
 
 class CommandFailure(click.ClickException):
-    """Ends the command with exit code 1 and `Error: ...`."""
+    """Prints `Error: ...` and exits with code 1."""
 
     exit_code = 1
 
 
 @contextlib.contextmanager
 def friendly(ctx: click.Context) -> Iterator[None]:
-    """Translate what a command raises."""
+    """Convert a command's expected exceptions to an error message and an exit code."""
     try:
         yield
     except FilterError as error:
@@ -62,8 +62,8 @@ def friendly(ctx: click.Context) -> Iterator[None]:
             f"pip install 'kittiwake[{extra}]'"
         ) from error
     except BrokenPipeError:
-        # The reader of stdout has left, as `head` does: no failure. What is still buffered goes to /dev/null.
-        with contextlib.suppress(OSError):  # io.UnsupportedOperation is one: stdout is no file
+        # The reader closed the pipe, as `head` does. This is not a failure; discard the buffered output.
+        with contextlib.suppress(OSError):  # includes io.UnsupportedOperation, if stdout is not a file
             stdout = sys.stdout.fileno()
             os.dup2(os.open(os.devnull, os.O_WRONLY), stdout)
         ctx.exit(0)
@@ -73,14 +73,14 @@ def friendly(ctx: click.Context) -> Iterator[None]:
         raise CommandFailure(f"{error.filename}: {error.strerror}") from error
     except Interrupted as error:
         ctx.exit(128 + error.number)
-    except KeyboardInterrupt:  # before the command has taken the signal for itself
+    except KeyboardInterrupt:  # raised before the command installed its signal handlers
         if sys.stderr.isatty():
-            click.echo(err=True)  # the terminal has written ^C
+            click.echo(err=True)  # end the line after the terminal's ^C
         ctx.exit(128 + signal.SIGINT)
 
 
 def show_filter_error(text: str, error: FilterError) -> str:
-    """Return the error's text, the filter below it, and a caret under the place of trouble."""
+    """Format a filter error: the message, the filter, and a caret under the error position."""
     position = error.position
     if position is None:
         return str(error)
@@ -94,7 +94,7 @@ def show_filter_error(text: str, error: FilterError) -> str:
 
 
 def _columns(character: str) -> int:
-    """Return how many columns a terminal gives a character."""
+    """Return the width of a character in terminal columns."""
     if unicodedata.combining(character):
         return 0
     return 2 if unicodedata.east_asian_width(character) in "WF" else 1

@@ -1,4 +1,4 @@
-"""The option `--key` of `kittiwake pub`: a replacing key, in which `{NAME}` stands for an attribute of the reading."""
+"""Expands the `--key` template of `kittiwake pub`, in which `{NAME}` is replaced by an attribute's value."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _PLACE = re.compile(r"\{([^{}]+)\}")
 
 
 def key_of(template: str, reading: Publication) -> str:
-    """Return the reading's key. Raises RejectedError if the reading lacks an attribute, or the key can't be one."""
+    """Return the reading's key. Raises RejectedError if an attribute is missing or the resulting key is invalid."""
 
     def value(place: re.Match[str]) -> str:
         found = reading.get(place[1])

@@ -1,4 +1,4 @@
-"""View changes as text: what an operation is, how far it has come, the history as a table, a plan."""
+"""Formats scaling operations, their history and their plans as text."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Document = dict[str, Any]
 
 
 def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
-    """Return the difference of two sets of slots: `matcher +1 +2, exit point -1`."""
+    """Describe the slots added and removed in each layer, for example `matcher +1 +2, exit point -1`."""
     parts = []
     for layer, slots in wanted.items():
         present = former.get(layer, [])
@@ -22,7 +22,7 @@ def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
 
 
 def grid_words(grid: Document) -> str:
-    """Return a matcher grid for people: `2 partitions x 3 copies`."""
+    """Format a matcher grid, for example `2 partitions x 3 copies`."""
     copies = "1 copy" if grid["copies"] == 1 else f"{grid['copies']} copies"
     return f"{plural(grid['partitions'], 'partition')} x {copies}"
 
@@ -34,14 +34,14 @@ def has_copies(status: Document) -> bool:
 
 
 def grid_change(before: Document | None, after: Document | None, arrow: str = "->") -> str:
-    """Return ` (2 x 1 -> 1 x 4)`, partitions by copies; nothing unless one of the grids has copies."""
+    """Format a change of partitions x copies as ` (2 x 1 -> 1 x 4)`. Return "" if neither grid has several copies."""
     if before is None or after is None or before == after or max(before["copies"], after["copies"]) == 1:
         return ""
     return " (" + f" {arrow} ".join(f"{one['partitions']} x {one['copies']}" for one in (before, after)) + ")"
 
 
 def size(count: int) -> str:
-    """Return a number of bytes for people: `999 B`, `1.5 kB`, `12 MB`."""
+    """Format a byte count: `999 B`, `1.5 kB`, `12 MB`."""
     number = float(count)
     for unit in ("B", "kB", "MB"):
         if number < 1000:
@@ -51,7 +51,7 @@ def size(count: int) -> str:
 
 
 def duration(milliseconds: int) -> str:
-    """Return a time for people: `999 ms`, `12.3 s`."""
+    """Format a duration: `999 ms`, `12.3 s`."""
     return f"{milliseconds} ms" if milliseconds < 1000 else f"{milliseconds / 1000:.1f} s"
 
 
@@ -65,7 +65,7 @@ def phases(operation: Document) -> dict[str, int]:
 
 
 def describe_operation(operation: Document) -> str:
-    """Return an operation as one line."""
+    """Format a scaling operation as one line."""
     parts = [
         f"operation {operation['number']} ({changes(operation['former'], operation['wanted'])}): {operation['state']}",
         f"{operation['groups_moved']} of at least {operation['groups_minimum']} key groups moved",
@@ -77,7 +77,7 @@ def describe_operation(operation: Document) -> str:
 
 
 def table(rows: list[tuple[str, ...]]) -> str:
-    """Return rows under each other; all columns but the last are as wide as they need be."""
+    """Format rows as a table with left-aligned columns."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]) - 1)]
     lines = []
     for row in rows:
@@ -87,7 +87,7 @@ def table(rows: list[tuple[str, ...]]) -> str:
 
 
 def describe_history(operations: list[Document]) -> str:
-    """Return the operations as a table. GROUPS: moved/fewest possible. PHASES: ms over all view changes."""
+    """Format scaling operations as a table. GROUPS is moved/minimum key groups; PHASES sums all view changes."""
     rows: list[tuple[str, ...]] = [
         ("NUMBER", "WHAT", "STATE", "GROUPS", "ENTRIES", "BYTES", "DURATION", "VIEWS", "PHASES (MS)", "REASON")
     ]
@@ -110,7 +110,7 @@ def describe_history(operations: list[Document]) -> str:
 
 
 def describe_plan(plan: Document) -> str:
-    """Return what would be done, a line for each kind of thing."""
+    """Format a scaling plan: the slices to start and stop, the key groups to move, and the strategy."""
     lines = []
     for what in ("start", "stop"):
         slots = [f"{layer.replace('_', ' ')} {slot}" for layer, some in plan[what].items() for slot in some]

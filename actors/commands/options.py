@@ -15,7 +15,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def _found_url(ctx: click.Context, param: click.Parameter, url: str) -> str:
-    """Return the address given, or that of the cluster that runs here where none is."""
+    """Return the --url value if one was given, otherwise the URL of the cluster on this machine."""
     if ctx.get_parameter_source(str(param.name)) != ParameterSource.DEFAULT:
         return url
     from actors.commands.choosing import chosen_url
@@ -24,20 +24,19 @@ def _found_url(ctx: click.Context, param: click.Parameter, url: str) -> str:
 
 
 class ClientOptions(NamedTuple):
-    """How a command connects as a client.
-
-    client_id: None to draw one. user: who logs in; None for KITTIWAKE_USER, or nobody.
-    ca:        a file with the authorities to trust, None for those of the system.
-    """
+    """The options with which a command connects as a client."""
 
     url: str
     client_id: str | None = None
+    """None generates a random id."""
     user: str | None = None
+    """None uses KITTIWAKE_USER, or connects without a login."""
     ca: str | None = None
+    """File of trusted CA certificates. None uses the system's trust store."""
 
 
 def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --url, --client-id, --user and --ca, which the command gets as `client`."""
+    """Add the options --url, --client-id, --user and --ca, and pass them to the command as `client`."""
 
     @functools.wraps(command)
     def called(*arguments: Any, url: str, client_id: str | None, user: str | None, ca: str | None, **rest: Any) -> Any:
@@ -50,19 +49,17 @@ def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
             envvar="KITTIWAKE_CA",
             show_envvar=True,
             metavar="FILE",
-            help="For kittiwakes://: the certificates of the authorities to trust, such as the ca.pem that "
-            "`kittiwake tls new` makes; without it, those that this system trusts.",
+            help="For kittiwakes://: the CA certificates to trust, such as the ca.pem from "
+            "`kittiwake tls new`. Default: the system's trust store.",
         ),
         click.option(
             "--user",
             envvar="KITTIWAKE_USER",
             show_envvar=True,
             metavar="NAME",
-            help="Who logs in, where the cluster has users. KITTIWAKE_PASSWORD has the password, else it is asked for.",
+            help="User name for the login. The password is read from KITTIWAKE_PASSWORD, or prompted for.",
         ),
-        click.option(
-            "--client-id", metavar="ID", help="The name that this client goes by; drawn at random without it."
-        ),
+        click.option("--client-id", metavar="ID", help="The client id. Default: a random id."),
     ):
         called = option(called)
     return click.option(
@@ -73,51 +70,51 @@ def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         metavar="URL",
         callback=_found_url,
-        help="Where the cluster is: kittiwake://host:port[,host:port...], kittiwakes:// for TLS. Without it, the "
-        "cluster that runs on this machine, and the default where none does.",
+        help="The cluster's address: kittiwake://host:port[,host:port...], or kittiwakes:// for TLS. If omitted, a "
+        "cluster running on this machine is preferred to the default.",
     )(called)
 
 
 def acknowledge_option(command: Command) -> Command:
-    """Add --ack."""
+    """Add the --ack option to a command."""
     return click.option(
         "--ack",
         type=click.Choice(["none", "matched", "stored"]),
         default="matched",
         show_default=True,
-        help="What to wait for: nothing, that each reading is matched and handed over, or that it is stored as well.",
+        help="Acknowledgement to wait for: none, matched (and handed over for delivery), or stored as well.",
     )(command)
 
 
 def config_option(command: Command) -> Command:
-    """Add --config, for what starts a cluster."""
+    """Add the --config option to a command that starts a cluster."""
     return click.option(
         "--config",
         "config_path",
         type=click.Path(dir_okay=False),
         metavar="FILE",
-        help="The cluster's YAML file; without it, one process a layer on this machine.",
+        help="The cluster's YAML file. Default: one process per layer on this machine.",
     )(command)
 
 
 def cluster_option(command: Command) -> Command:
-    """Add --config, for what is about a cluster that is there; `choosing.chosen_config` says which."""
+    """Add the --config option to a command that addresses an existing cluster. See `choosing.chosen_config`."""
     return click.option(
         "--config",
         "config_path",
         type=click.Path(),
         metavar="FILE|NAME",
-        help="Which cluster: its YAML file, its name, or its data directory. Without it, what KITTIWAKE_CONFIG says, "
+        help="The cluster's YAML file, name or data directory. Default: KITTIWAKE_CONFIG, "
         "or the cluster that runs on this machine.",
     )(command)
 
 
 def json_option(command: Command) -> Command:
-    """Add --json."""
-    return click.option("--json", "as_json", is_flag=True, help="Print the whole document as JSON.")(command)
+    """Add the --json option to a command."""
+    return click.option("--json", "as_json", is_flag=True, help="Print the full result as JSON.")(command)
 
 
 def plural(count: int, noun: str) -> str:
-    """Return `1 line`, `1,234 lines`, `2 processes`."""
+    """Format a count with its noun: `1 line`, `1,234 lines`, `2 processes`."""
     ending = "es" if noun.endswith("s") else "s"
     return f"{count:,} {noun}{'' if count == 1 else ending}"

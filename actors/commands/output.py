@@ -1,4 +1,4 @@
-"""kittiwake output: look at the log of what was matched, check it, read its end, merge its small segments."""
+"""`kittiwake output`: lists, verifies, tails and compacts the matched output."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FOLLOW_S = 0.5
 
 
 def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]:
-    """Return where segments are, and where write-ahead files are. Raises KittiwakeError."""
+    """Return the storage locations of the output's segments and of its write-ahead files. Raises KittiwakeError."""
     from actors.storage.output_writer import output_places
     from cluster.output.disk import LocalDisk
 
@@ -42,8 +42,8 @@ def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]
     return output_places(config)
 
 
-def tell_sealed(done: Adopted) -> None:
-    """Say on stderr what was sealed for a cluster that has ended, and what could not be."""
+def report_sealed(done: Adopted) -> None:
+    """Report on stderr how many rows of a stopped cluster were sealed, and which slots failed."""
     if done.rows:
         click.echo(f"kittiwake: sealed {plural(done.rows, 'row')} that a cluster has left", err=True)
     for slot, reason in done.failed.items():
@@ -51,15 +51,15 @@ def tell_sealed(done: Adopted) -> None:
 
 
 def place_argument(command: Any) -> Any:
-    """Add [PLACE]."""
+    """Add the optional FOLDER|URI argument to a command."""
     return click.argument("place", required=False, metavar="[FOLDER|URI]")(command)
 
 
-@click.group(short_help="Look at the matched output, check it, merge it.")
+@click.group(short_help="List, verify and compact the matched output.")
 def output() -> None:
-    """Look at the matched output: which rows are there, and whether all is well with them.
+    """Inspect and maintain the matched output.
 
-    A folder or URI may be given; without one the configuration says where the cluster writes.
+    Each command takes a folder or URI. The default is output.path of the cluster's configuration.
 
     \b
     kittiwake output ls
@@ -71,7 +71,7 @@ def output() -> None:
 @output.command("ls")
 @place_argument
 @cluster_option
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a segment.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per segment.")
 def list_segments(place: str | None, config_path: str | None, as_json: bool) -> None:
     """List the committed segments, by slot and offset."""
     import msgspec
@@ -98,9 +98,9 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool) -> 
 @cluster_option
 @click.pass_context
 def verify(ctx: click.Context, place: str | None, config_path: str | None) -> None:
-    """Read every segment and check it: checksums, offsets without holes, no publication twice.
+    """Check every segment for bad checksums, gaps in the offsets and duplicate publications.
 
-    Problems make the exit code 1; notes are what a crash may leave, and the next writer sees to.
+    Exit code 1 if there are problems. Notes are harmless leftovers of a crash, which the next writer cleans up.
     """
     from cluster.output.reader import check_there
     from cluster.output.verify import verify as verified
@@ -120,15 +120,15 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
 @output.command()
 @place_argument
 @cluster_option
-@click.option("-n", "--rows", "count", type=click.IntRange(min=0), default=10, show_default=True, help="How many rows.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with what is committed later, until interrupted.")
+@click.option("-n", "--rows", "count", type=click.IntRange(min=0), default=10, show_default=True, help="Rows to show.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing newly committed rows until interrupted.")
 def tail(place: str | None, config_path: str | None, count: int, follow: bool) -> None:
-    """Print the last rows of each slot as JSON, one a line. What a cluster that has ended has left is sealed first."""
+    """Print the last rows of each slot as JSON lines. Rows that a stopped cluster left unsealed are sealed first."""
     from cluster.output.adopting import seal_ended
     from cluster.output.reader import log_on
 
     disk, local = places(place, config_path)
-    tell_sealed(seal_ended(disk, local))
+    report_sealed(seal_ended(disk, local))
     log = log_on(disk)
     upto: dict[int, int] = {}
     while True:
@@ -169,16 +169,16 @@ def _lines(log: Any, slot: int, first: int, stop: int) -> Iterator[str]:
             yield json.dumps(shown, ensure_ascii=False)
 
 
-@output.command(short_help="Seal what is left behind, merge small segments.")
+@output.command(short_help="Seal leftover rows and merge small segments.")
 @place_argument
 @cluster_option
-@click.option("--grace", type=DurationType(), metavar="DURATION", default=0.0, help="How long replaced files stay.")
+@click.option("--grace", type=DurationType(), metavar="DURATION", default=0.0, help="How long to keep replaced files.")
 @click.pass_context
 def compact(ctx: click.Context, place: str | None, config_path: str | None, grace: float) -> None:
-    """Seal what is left behind, and merge small segments of slots that no running cluster writes.
+    """Seal leftover rows and merge small segments, in slots that no running cluster writes to.
 
-    Exit points that run merge their own. A plain Parquet reader that is underway may miss a replaced file; Kittiwake's
-    own readers find its rows where they are then.
+    Running exit points compact their own slots. A plain Parquet reader that runs at the same time may miss a replaced
+    file; Kittiwake's own readers find the rows in the merged segment.
     """
     from cluster.output.adopting import compact as compacted
     from cluster.output.reader import check_there

@@ -1,4 +1,4 @@
-"""`kittiwake policy`: whether a scaling policy can be used, and the schema of such files. Needs no cluster."""
+"""`kittiwake policy`: validates scaling policies and prints their JSON Schema. Needs no cluster."""
 
 from __future__ import annotations
 
@@ -12,19 +12,21 @@ from actors.commands.options import plural
 
 @click.group(short_help="Check a scaling policy.")
 def policy() -> None:
-    """Scaling policies: the YAML files that say how the autoscaler sizes the layers.
+    """Work with scaling policies, the YAML files that define how the autoscaler sizes the layers.
 
     \b
     kittiwake policy check autoscaler.yaml
     """
 
 
-@policy.command(short_help="Tell what is wrong with a policy, if anything.")
+@policy.command(short_help="Validate policy files.")
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.Path(dir_okay=False))
 @click.pass_context
 def check(ctx: click.Context, files: tuple[str, ...]) -> None:
-    """Check policies as `kittiwake up` would. A summary for each that holds; for others, each trouble with file, line,
-    key and what is allowed, and exit code 1.
+    """Validate policy files as `kittiwake up` would.
+
+    Prints a summary of each valid policy. For an invalid one, prints each error with its file, line, key and allowed
+    values, and exits with code 1.
 
     \b
     kittiwake policy check autoscaler.yaml
@@ -46,9 +48,9 @@ def check(ctx: click.Context, files: tuple[str, ...]) -> None:
 
 
 @policy.command(short_help="Print the JSON Schema of policies.")
-@click.option("-o", "--output", type=click.Path(dir_okay=False), metavar="FILE", help="Write it there.")
+@click.option("-o", "--output", type=click.Path(dir_okay=False), metavar="FILE", help="Write the schema to FILE.")
 def schema(output: str | None) -> None:
-    """Print the JSON Schema of policy files, with which editors complete keys and mark mistakes.
+    """Print the JSON Schema of policy files, which editors use for completion and validation.
 
     \b
     kittiwake policy schema -o policy.schema.json

@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler replay`: policies on recorded signals, side by side."""
+"""`kittiwake autoscaler replay`: compares scaling policies on recorded signals."""
 
 from __future__ import annotations
 
@@ -23,15 +23,16 @@ from actors.commands.options import json_option, plural
     help="A Parquet file of recorded signals, or a folder of them.",
 )
 @click.option(
-    "--plot", type=click.Path(dir_okay=False), metavar="FILE.png", help="Draw load, sizes and delay over time."
+    "--plot", type=click.Path(dir_okay=False), metavar="FILE.png", help="Plot load, sizes and latency over time."
 )
 @json_option
 def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json: bool) -> None:
-    """Tell what each POLICY would have done on the signals that a cluster has recorded, and what would have come of it.
+    """Simulate each POLICY on the signals that a cluster recorded, and compare the results.
 
-    All are judged by the first one's objectives and prices. What the cluster did itself stands above them. Where a
-    policy's sizes are the recorded ones its figures are measured, elsewhere a model fitted to the recording predicts
-    them; how much of which is said, and how sure the model is. A policy's mode and pause are passed over: it acts.
+    All policies are scored with the objectives and prices of the first. The first column shows what the cluster
+    actually did. Results are measured where a policy chooses the recorded sizes; elsewhere a model fitted to the
+    recording predicts them. The report shows the predicted share and the model's confidence. A policy's mode and pause
+    settings are ignored.
 
     \b
     kittiwake autoscaler replay autoscaler.yaml cost-first.yaml --on signals/ --plot replay.png
@@ -46,7 +47,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
     source = Recording(recording)
     plant = fit(source)
     if plant is None:
-        raise KittiwakeError(f"{recording}: there is no interval in it")
+        raise KittiwakeError(f"{recording}: the recording is empty")
     runs = [recorded(source, plant, loaded[0])]
     with click.progressbar(length=plant.intervals * len(loaded), label="replay", file=sys.stderr) as bar:
         for path, policy in zip(policies, loaded, strict=True):
@@ -67,7 +68,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
 
 
 def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[str, Any]:
-    """Return everything that is known, as JSON has it; times in seconds where no unit is named."""
+    """Return the replay results as a JSON document. Times are in seconds unless the key names a unit."""
     from autoscaler.inputs.signals import LAYERS
 
     return {
@@ -120,7 +121,7 @@ def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[
 
 
 def lines(document: dict[str, Any]) -> list[str]:
-    """Return the report for people."""
+    """Format the replay results as lines of text."""
     recording, model = document["recording"], document["model"]
     minutes = (recording["last_s"] - recording["first_s"]) / 60
     head = f"{recording['path']}: {plural(recording['intervals'], 'interval')}, {minutes:,.0f} minutes"
@@ -147,7 +148,7 @@ def lines(document: dict[str, Any]) -> list[str]:
         table.append("  ".join([name.ljust(label), *(v.rjust(w) for v, w in zip(values, widths, strict=True))]))
     return [
         head,
-        f"judged by the objectives and prices of {document['judged_by']}",
+        f"scored with the objectives and prices of {document['judged_by']}",
         "",
         *table,
         "",
@@ -168,8 +169,8 @@ def _caveats(document: dict[str, Any], model: dict[str, Any]) -> list[str]:
         else "assumed, as none was recorded"
     )
     found = [
-        "What was predicted comes from a capacity model fitted to the recording, not from a cluster.",
-        f"Its figures: {model['words']}. An operation takes {recording['operation_s']:.1f} s, {how}.",
+        "Predicted values come from a capacity model fitted to the recording, not from a cluster.",
+        f"Model accuracy: {model['words']}. An operation takes {recording['operation_s']:.1f} s, {how}.",
     ]
     if recording["saturated_s"]:
         found.append(
@@ -180,8 +181,8 @@ def _caveats(document: dict[str, Any], model: dict[str, Any]) -> list[str]:
     if waited:
         found.append(
             f"Publications would have waited for more than a second under {', '.join(waited)}: a cluster would have "
-            "held its publishers back, where these figures let the delay grow."
+            "throttled its publishers, whereas the model lets the latency grow."
         )
     if not recording["delays_s"]:
-        found.append("No delays were recorded, so nothing is known of the objectives.")
+        found.append("No latencies were recorded, so the objectives cannot be evaluated.")
     return found

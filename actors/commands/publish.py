@@ -1,4 +1,4 @@
-"""`kittiwake pub`: readings as arguments, or JSON lines from stdin, to the cluster."""
+"""`kittiwake pub`: publishes readings given as arguments, or as JSON lines on stdin."""
 
 from __future__ import annotations
 
@@ -33,18 +33,17 @@ EXAMPLE = '{"station": "roof", "no2": 45}'
 
 @dataclass(slots=True)
 class LineCounts:
-    """What became of the lines.
-
-    unit:  what they are called: `line`, or `reading` where they are arguments.
-    line:  the number of the last one handed to the client. lists: attributes that were left out, as they are lists.
-    """
+    """Counts of the input lines by outcome."""
 
     unit: str = "line"
+    """The word for one input in messages: `line`, or `reading` for arguments."""
     line: int = 0
+    """Number of the last line passed to the client."""
     handed: int = 0
     bad: int = 0
     refused_here: int = 0
     lists: int = 0
+    """Number of attributes that were omitted because their values are lists."""
 
 
 @click.command(short_help="Publish a reading, or JSON lines from stdin.")
@@ -56,14 +55,14 @@ class LineCounts:
     type=DurationType(),
     metavar="DURATION",
     default=0.0,
-    help="Also give the readings to later subscribers that ask for what is valid: for so long (600, 10m, 2d), or "
-    "`inf` for until they are unpublished.",
+    help="Retain the readings for this long (600, 10m, 2d, or `inf` until they are unpublished), for later "
+    "subscribers that use --initial valid.",
 )
 @click.option(
     "--key",
     metavar="KEY",
-    help="With --valid-for: each reading replaces the valid one with the same key, whoever published that. {NAME} in "
-    "it stands for an attribute of the reading: station-{station}.",
+    help="With --valid-for: each reading replaces the retained one with the same key, from any publisher. {NAME} "
+    "is replaced by that attribute's value, as in station-{station}.",
 )
 @click.pass_context
 def pub(
@@ -74,11 +73,11 @@ def pub(
     valid_for: float,
     key: str | None,
 ) -> None:
-    """Publish each READING, a JSON object; without one those from stdin, one a line, as they come.
+    """Publish each READING, a JSON object. Without arguments, publish JSON lines from stdin as they arrive.
 
-    Values are booleans, numbers, strings and null; nested objects are flattened with dots, lists are left out. A line
-    that cannot be published is reported with its number, the others go on; the counts are printed at the end. Both go
-    to stderr. Exit code 1 if a line was bad or a reading refused.
+    Values may be booleans, numbers, strings or null. Nested objects are flattened with dots, and lists are omitted. A
+    line that cannot be published is reported with its number and skipped. Errors and the final counts go to stderr.
+    Exit code 1 if a line was invalid or a reading was refused.
 
     \b
     kittiwake pub '{"station": "roof", "no2": 45}'
@@ -102,8 +101,8 @@ def pub(
                     if key is not None:
                         rejected += await _publish_with_keys(connection, lines, counts, ack, valid_for, key)
                         continue
-                    # Per chunk, not one publish_many over all: it says which line is refused, at the cost of one
-                    # round trip for 256 kB.
+                    # Publish chunk by chunk, so that a rejection can be traced to a line number. This costs one round
+                    # trip per 256 kB.
                     parsed = _parse(lines, counts)
                     await publish_all(connection, parsed, ack, lambda error: _refused(counts, error), valid_for)
             finally:
@@ -129,7 +128,7 @@ def pub(
 async def _publish_with_keys(
     client: Client, lines: list[tuple[int, bytes]], counts: LineCounts, ack: Acknowledge, valid_for: float, key: str
 ) -> int:
-    """Publish the lines in their order, without waiting for each; return how many the cluster has refused."""
+    """Publish the lines concurrently but in order, and return how many the cluster rejected."""
 
     async def is_refused(number: int, reading: Publication) -> bool:
         try:
@@ -144,7 +143,7 @@ async def _publish_with_keys(
 
 
 def _spelling_hint(readings: tuple[str, ...]) -> str:
-    """Return how to publish what is in files, where such are named, or how a reading is written."""
+    """Return a usage hint: `kittiwake replay` if an argument is a file, otherwise the syntax of a reading."""
     file = next((reading for reading in readings if os.path.exists(reading)), None)
     if file is not None:
         return f"{file} is a file or folder; its readings are published by: kittiwake replay {shlex.quote(file)}"
@@ -183,21 +182,21 @@ async def _once(lines: list[tuple[int, bytes]]) -> AsyncIterator[list[tuple[int,
 
 
 async def read_lines(stream: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes]]]:
-    """Yield the stream's lines with their numbers, from 1, in lists of what is there at the moment.
+    """Yield batches of (line number, line) as they become available. Line numbers start at 1.
 
-    A thread reads, since files, pipes and terminals cannot all be waited for otherwise; at most CHUNKS_AHEAD chunks
-    ahead. It is a daemon: blocked in a read, it does not keep the process. It reads the descriptor itself, since the
-    interpreter cannot end while a thread is within a buffered read of a terminal.
+    A thread reads up to CHUNKS_AHEAD chunks ahead, because asyncio cannot wait on files, pipes and terminals alike. It
+    is a daemon thread, so a blocked read does not keep the process alive. It reads the raw file descriptor, because the
+    interpreter cannot exit while a thread is inside a buffered read of a terminal.
     """
     loop = asyncio.get_running_loop()
     chunks: asyncio.Queue[bytes] = asyncio.Queue()
-    room = threading.Semaphore(CHUNKS_AHEAD)
+    free_slots = threading.Semaphore(CHUNKS_AHEAD)
     read = _reader(stream)
 
     def pump() -> None:
         chunk = b"-"
         while chunk:
-            room.acquire()
+            free_slots.acquire()
             try:
                 chunk = read(CHUNK_BYTES)
             except (OSError, ValueError):
@@ -205,15 +204,15 @@ async def read_lines(stream: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes]]
             try:
                 loop.call_soon_threadsafe(chunks.put_nowait, chunk)
             except RuntimeError:
-                return  # the loop has ended
+                return  # the event loop is closed
 
     threading.Thread(target=pump, name="stdin", daemon=True).start()
     number = 0
     rest = b""
     while chunk := await chunks.get():
-        room.release()
+        free_slots.release()
         *complete, rest = (rest + chunk).split(b"\n")
-        rest = rest[: LINE_BYTES_MAX + 1]  # the line is too long already, whatever follows
+        rest = rest[: LINE_BYTES_MAX + 1]  # bound memory; the line will be rejected as too long
         if complete:
             yield list(enumerate(complete, number + 1))
             number += len(complete)
@@ -222,9 +221,9 @@ async def read_lines(stream: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes]]
 
 
 def _reader(stream: IO[bytes]) -> Callable[[int], bytes]:
-    """Return what reads as much as is there, at most so many bytes."""
+    """Return a function that reads up to n available bytes without waiting for more."""
     try:
         descriptor = stream.fileno()
-    except (OSError, ValueError):  # it is no file
+    except (OSError, ValueError):  # the stream has no file descriptor
         return cast("Callable[[int], bytes]", getattr(stream, "read1", stream.read))
     return lambda size: os.read(descriptor, size)

@@ -1,4 +1,4 @@
-"""Publishes from an iterator, past publications that are refused."""
+"""Publishes from an iterator, and continues after rejected publications."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ async def publish_all(
     refused: Refused,
     valid_for: float = 0,
 ) -> None:
-    """Publish until the iterator ends.
+    """Publish until the iterator is exhausted.
 
-    refused: called for each publication that the client refuses before it has a sequence (it is the last one that the
-             iterator gave), and once for all that the cluster refuses; `client.rejected` counts the latter.
-    valid_for: seconds, as for `Client.publish`.
+    Args:
+        refused: Called for each publication that the client rejects before sending it (the last one yielded), and once
+            for all publications that the cluster rejects. `client.rejected` counts the latter.
+        valid_for: Time to live in seconds, as for `Client.publish`.
     """
     while True:
         try:
@@ -34,5 +35,5 @@ async def publish_all(
         except RejectedError as error:
             refused(error)
             if error.sequence is None:
-                continue  # refused before it was sent: go on with the next one
+                continue  # rejected before it was sent; continue with the next publication
         return

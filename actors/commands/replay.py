@@ -1,4 +1,4 @@
-"""`kittiwake replay`: readings from files to the cluster, at their own pace or at full speed."""
+"""`kittiwake replay`: publishes readings from files, paced by their timestamps or at full speed."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ from cluster.readings.source import TROUBLES_KEPT, Publication
 from cluster.readings.times import ORDERS, Times, look_at_times
 
 BAR_STEPS = 1_000
-TELL_AFTER_S = 2.0
+REPORT_AFTER_S = 2.0
 
 DEMO = "demo"
-"""In place of a path: readings that are made up."""
+"""The PATH value that selects generated readings."""
 DEMO_SPEED = 3600.0
 
 
 class SpeedType(click.ParamType):  # type: ignore[type-arg]
-    """`max`, or how many times faster than the readings' own time."""
+    """Click type for --speed: `max`, or a multiple of real time."""
 
     name = "speed"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float | None:
-        """Return the factor; None is full speed."""
+        """Return the speed factor, or None for full speed."""
         if value is None or value == "max":
             return None
         try:
@@ -58,14 +58,14 @@ class SpeedType(click.ParamType):  # type: ignore[type-arg]
 @click.argument("path", type=click.Path())
 @client_options
 @acknowledge_option
-@click.option("--format", type=click.Choice(FORMATS), help="Without it: a folder is madrid, a file what its name says.")
+@click.option("--format", type=click.Choice(FORMATS), help="Default: madrid for a folder, else by file extension.")
 @click.option(
     "--speed",
     type=SpeedType(),
     default="max",
     show_default=True,
     metavar="X|max",
-    help="How many times faster than the readings' own time.",
+    help="Replay speed as a multiple of real time.",
 )
 @click.option(
     "--time-attribute",
@@ -74,15 +74,14 @@ class SpeedType(click.ParamType):  # type: ignore[type-arg]
     metavar="NAME",
     help="The attribute that holds a reading's time, for --speed: a number since 1970, or text.",
 )
-@click.option("--dates", type=click.Choice(ORDERS), help="How 02/03/2026 is meant, where the file does not tell.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N readings.")
+@click.option("--dates", type=click.Choice(ORDERS), help="Order of day and month in ambiguous dates.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N readings.")
 @click.option(
     "--valid-for",
     type=DurationType(),
     metavar="DURATION",
     default=0.0,
-    help="Also give each reading to later subscribers that ask for what is valid, such as the web page: for so long "
-    "after it is published (30, 10m).",
+    help="Retain each reading for this long (30, 10m), for later subscribers such as the web page.",
 )
 @table_options
 @click.pass_context
@@ -99,12 +98,14 @@ def replay(
     valid_for: float,
     table: TableOptions,
 ) -> None:
-    """Publish the readings at PATH: a CSV file or JSON lines, plain or gzipped, or a folder of Madrid's air-quality
-    files; - is stdin. `demo` is the last year of a made-up city, an hour a second, which takes two hours and a half.
+    """Publish the readings in PATH.
 
-    With --speed 3600 an hour of readings takes a second, the oldest first. Readings without a time go out with the one
-    before them. A table is looked at first (8 MiB; 1 MiB of stdin), and what is decided about it is said.
-    What could not be used is listed on stderr at the end. Exit code 1 if a line was faulty or a reading refused.
+    PATH is a CSV or JSON lines file, optionally gzipped, a folder of Madrid's air-quality files, or - for stdin. `demo`
+    replays the last year of a fictional city at one hour per second, which takes about 2.5 hours.
+
+    With --speed 3600, one hour of readings takes one second, oldest first. A reading without a timestamp is sent with
+    the previous reading. The CSV format is detected from the first 8 MiB (1 MiB of stdin) and reported. Unusable input
+    is listed on stderr at the end. Exit code 1 if a line was invalid or a reading was refused.
 
     \b
     kittiwake replay demo
@@ -120,7 +121,7 @@ def replay(
     else:
         readings = open_readings(path, format, table)
         show_form(readings)
-    times = None if speed is None else look(readings, time_attribute, dates)
+    times = None if speed is None else scan_times(readings, time_attribute, dates)
     if speed is not None and times is not None and times.count:
         click.echo(describe_pace(times, speed), err=True)
     outcome = ReplayOutcome()
@@ -147,7 +148,7 @@ def replay(
         run(publish, fast=True)
     except Interrupted as error:
         interrupted = error
-    _tell_outcome(readings.report, outcome, time.monotonic() - start)
+    _report_outcome(readings.report, outcome, time.monotonic() - start)
     if interrupted is not None:
         raise interrupted
     ctx.exit(1 if readings.report.faults or outcome.rejected else 0)
@@ -155,7 +156,7 @@ def replay(
 
 @dataclass(slots=True)
 class ReplayOutcome:
-    """What became of the readings. handed: how many the client was given. refused: the errors about those refused."""
+    """Counts of the readings passed to the client, and the rejections among them."""
 
     handed: int = 0
     refused: list[RejectedError] = field(default_factory=list)
@@ -163,12 +164,12 @@ class ReplayOutcome:
 
     @property
     def rejected(self) -> int:
-        """How many were refused, by the client before they were sent or by the cluster."""
+        """Number of readings rejected by the client or by the cluster."""
         return self.refused_by_cluster + sum(refusal.sequence is None for refusal in self.refused)
 
 
-def _tell_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float) -> None:
-    """Say on stderr what could not be used, what was refused, and how many readings were published."""
+def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float) -> None:
+    """Report the unusable input, the rejected readings and the publication rate on stderr."""
     show_troubles(report)
     for refusal in outcome.refused[:TROUBLES_KEPT]:
         click.echo(f"refused: {refusal}", err=True)
@@ -179,40 +180,40 @@ def _tell_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float
     click.echo(f"{plural(published, 'reading')} published in {seconds:.1f} s, {rate:,.0f} a second", err=True)
 
 
-def look(readings: Readings, attribute: str, dates: str | None) -> Times | None:
-    """Return how the readings' times are to be read; None for a pipe, which is replayed in its own order."""
+def scan_times(readings: Readings, attribute: str, dates: str | None) -> Times | None:
+    """Scan the readings for the format and order of their timestamps. Return None for a pipe, which is read once."""
     if getattr(readings, "once", False):
         return None
     if isinstance(readings, CityGenerator | MadridYear) and attribute == "time":
-        return Times(attribute)  # whole seconds, in order
+        return Times(attribute)  # known to be whole seconds in ascending order
     began = time.monotonic()
-    told = False
+    reported = False
 
     def slow() -> Iterator[Publication]:
-        nonlocal told
+        nonlocal reported
         for place, publication in enumerate(readings):
-            if not told and place % 4096 == 0 and time.monotonic() - began > TELL_AFTER_S:
-                told = True
-                click.echo("looking at all times first", err=True)
+            if not reported and place % 4096 == 0 and time.monotonic() - began > REPORT_AFTER_S:
+                reported = True
+                click.echo("scanning the timestamps first", err=True)
             yield publication
 
     return look_at_times(slow(), attribute, dates)
 
 
 def describe_pace(times: Times, speed: float) -> str:
-    """Return what --speed makes of the readings."""
-    said = f"pace: by {times.attribute}"
-    said += "" if times.form == "seconds" else f" ({times.form})"
-    said += "" if times.ascending else ", which runs backwards in places: sorted, the oldest first"
+    """Describe the time attribute that paces the replay, and how long the replay will take."""
+    text = f"pace: by {times.attribute}"
+    text += "" if times.form == "seconds" else f" ({times.form})"
+    text += "" if times.ascending else ", which runs backwards in places: sorted, the oldest first"
     span = times.last - times.first
-    said += f"; {describe_duration(span)} of readings in {describe_duration(span / speed)}"
+    text += f"; {describe_duration(span)} of readings in {describe_duration(span / speed)}"
     if times.unread:
-        said += f"; {plural(times.unread, 'reading')} with a time that cannot be read, as {times.example!r}"
-    return said
+        text += f"; {plural(times.unread, 'reading')} with a time that cannot be read, as {times.example!r}"
+    return text
 
 
 def describe_duration(seconds: float) -> str:
-    """Return `45 s`, `2.5 h`: in the largest unit of which there are two."""
+    """Format a duration, such as `45 s` or `2.5 h`, in the largest unit that gives a value of at least 2."""
     for unit, size in (("days", 86_400), ("h", 3600), ("min", 60)):
         if seconds >= 2 * size:
             return f"{seconds / size:.3g} {unit}"
@@ -228,7 +229,7 @@ def _counted(publications: Iterable[Publication], outcome: ReplayOutcome) -> Ite
 def _shown(
     publications: Iterator[Publication], done: Callable[[], float], limit: int | None, advance: Callable[[int], None]
 ) -> Iterator[Publication]:
-    """Yield the readings, at most `limit`, and move the bar. done: returns how much has been read, 0 to 1."""
+    """Yield at most `limit` readings and advance the progress bar. `done` returns the fraction of the input read."""
     steps = 0
     for count, publication in enumerate(itertools.islice(publications, limit)):
         yield publication
@@ -248,10 +249,10 @@ async def paced(
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> AsyncIterator[Publication]:
-    """Yield each publication when its time has come: the first at once, the others `factor` times faster than theirs.
+    """Yield publications paced by their timestamps, at `factor` times real time. Late ones are not skipped.
 
-    time_of: a reading's time in seconds; what has none, or one before the last, is due at once. Late ones are not
-             skipped.
+    Args:
+        time_of: Returns a reading's time in seconds. A reading with no time, or an earlier one, is due immediately.
     """
     began: float | None = None
     first = 0.0

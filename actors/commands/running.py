@@ -1,4 +1,4 @@
-"""Runs a command's coroutine; a signal ends it cleanly, another one a little later at once."""
+"""Runs a command's coroutine. The first signal cancels it cleanly, and a second one exits immediately."""
 
 from __future__ import annotations
 
@@ -14,28 +14,26 @@ from actors.commands.failures import Interrupted
 T = TypeVar("T")
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 ONE_SIGNAL_S = 1.0
-"""What comes within this time is the same signal: `timeout` and others signal a process and then its group."""
+"""Signals within this interval count as one, because tools like `timeout` signal a process and then its group."""
 
 
 class SignalHandlers:
-    """SIGINT and SIGTERM cancel the task; if it is still there at the next one, the process ends where it stands.
-
-    got: the signal that came; None before.
-    """
+    """Cancels a task on SIGINT or SIGTERM, and exits the process immediately on a second signal."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
         self.got: int | None = None
+        """The number of the first signal received, or None."""
         self._got_at = 0.0
         self._loop = loop
         self._task = task
 
     def arm(self) -> None:
-        """Take the signals; do it again after starting Ray, which takes SIGTERM for itself."""
+        """Install the handlers. Call this again after starting Ray, which replaces the SIGTERM handler."""
         for number in SIGNALS:
             self._loop.add_signal_handler(number, self._interrupt, number)
 
     def disarm(self) -> None:
-        """Give them back."""
+        """Remove the signal handlers."""
         for number in SIGNALS:
             self._loop.remove_signal_handler(number)
 
@@ -49,15 +47,16 @@ class SignalHandlers:
             os._exit(128 + number)
         self.got, self._got_at = number, now
         if number == signal.SIGINT and sys.stderr.isatty():
-            sys.stderr.write("\n")  # the terminal has written ^C, and what follows begins a line
+            sys.stderr.write("\n")  # end the line after the terminal's ^C
             sys.stderr.flush()
         self._task.cancel()
 
 
 def run(command: Callable[[SignalHandlers], Coroutine[Any, Any, T]], *, fast: bool = False) -> T:
-    """Return what the command returns. Raises Interrupted when a signal ended it.
+    """Run a command's coroutine and return its result. Raises Interrupted if a signal cancelled it.
 
-    fast: on uvloop, where that is installed.
+    Args:
+        fast: Use uvloop if it is installed.
     """
 
     async def supervised() -> T:

@@ -1,4 +1,4 @@
-"""`kittiwake scale`, `replace`, `transitions` and `abort`: another number of slices, while the cluster serves."""
+"""`kittiwake scale`, `replace`, `transitions` and `abort`: resize a running cluster and inspect the changes."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ Document = dict[str, Any]
 
 
 def layer_of(text: str) -> str | None:
-    """Return the layer that people mean by `matchers`, `Matcher` or `exit-point`; None if it is none."""
+    """Normalise a layer name such as `matchers`, `Matcher` or `exit-point`. Return None if it is unknown."""
     name = re.sub(r"[\s_-]+", "_", text.strip().lower()).removesuffix("s") + "s"
     return name if name in LAYERS else None
 
 
 def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> dict[str, int]:
-    """Return the sizes asked for by `matchers=3 exit_points=2`, `matchers 3`, `3 matchers` or `--exit-points 2`."""
+    """Parse layer sizes written as `matchers=3 exit_points=2`, `matchers 3`, `3 matchers` or `--exit-points 2`."""
     parts = re.split(r"[\s=:]+", re.sub(r"(?<!\S)--(?=[A-Za-z])", "", " ".join(words)).strip())
     runs = [
         (named, " ".join(run)) for named, run in itertools.groupby(parts, lambda part: part[:1].isalpha())
-    ]  # names and counts take turns, whichever comes first
+    ]  # names and counts alternate, in either order
     if len(runs) % 2:
         raise click.BadParameter(f"{' '.join(words)!r} is not of the form matchers=3", ctx, param)
     found: dict[str, int] = {}
@@ -56,7 +56,7 @@ def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]
 
 
 def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
-    """Return the layer, in the singular, and the slot that `matcher 2`, `2 matcher` or `matcher=2` names."""
+    """Parse `matcher 2`, `2 matcher` or `matcher=2` into the singular layer name and the slot."""
     parts = re.split(r"[\s=:]+", text.strip())
     named = " ".join(part for part in parts if part[:1].isalpha())
     rest = " ".join(part for part in parts if not part[:1].isalpha())
@@ -70,16 +70,16 @@ def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
 
 
 def change_options(command: Any) -> Any:
-    """Add what `scale` and `replace` share."""
+    """Add the options that `scale` and `replace` share."""
     for option in (
         json_option,
-        click.option("--no-wait", is_flag=True, help="Do not wait until it is done."),
-        click.option("--plan", is_flag=True, help="Say what would be done, and do nothing."),
+        click.option("--no-wait", is_flag=True, help="Return without waiting for the operation to finish."),
+        click.option("--plan", is_flag=True, help="Show the plan without executing it."),
         click.option(
             "--strategy",
             type=click.Choice(STRATEGIES),
             metavar=f"[{'|'.join(OFFERED_STRATEGIES)}]",
-            help="Move some subscriptions at a time, or all of them together; without it as the configuration says.",
+            help="Move subscriptions in steps or all at once. Default: as in the configuration.",
         ),
         cluster_option,
     ):
@@ -87,7 +87,7 @@ def change_options(command: Any) -> Any:
     return command
 
 
-@click.command(short_help="Change how many slices the layers have.", context_settings={"ignore_unknown_options": True})
+@click.command(short_help="Change the number of slices in a layer.", context_settings={"ignore_unknown_options": True})
 @click.argument("counts", metavar="LAYER=COUNT...", nargs=-1, required=True, callback=counts_of)
 @change_options
 @click.pass_context
@@ -100,13 +100,13 @@ def scale(
     no_wait: bool,
     as_json: bool,
 ) -> None:
-    """Bring layers (connection_points, access_points, matchers, exit_points) to so many slices, all in one operation.
+    """Set the number of slices of connection_points, access_points, matchers or exit_points, in one operation.
 
-    `matchers` splits the subscriptions, for memory and frequent changes. `matcher_copies` runs several such sets, which
-    split the publications, for throughput and failover.
+    `matchers` partitions the subscriptions, which helps with memory and frequent subscription changes. `matcher_copies`
+    replicates the partitions and spreads publications over the copies, for throughput and failover.
 
-    Publishers and subscribers go on meanwhile. Ctrl-C ends the waiting, not the operation: `kittiwake abort` does that.
-    Exit code 0 when it is done, 1 if it is refused or given up.
+    Publishers and subscribers keep working during the change. Ctrl-C only stops waiting; use `kittiwake abort` to
+    cancel the operation. Exit code 0 on completion, 1 if the operation is refused or aborted.
 
     \b
     kittiwake scale matchers=3
@@ -117,7 +117,7 @@ def scale(
     _change(ctx, config_path, {**counts, "strategy": strategy}, plan, no_wait, as_json)
 
 
-@click.command(short_help="Put a new process in the place of a slice.")
+@click.command(short_help="Replace a slice with a new process.")
 @click.argument("layer")
 @click.argument("slot", required=False)
 @change_options
@@ -132,9 +132,9 @@ def replace(
     no_wait: bool,
     as_json: bool,
 ) -> None:
-    """Have a new process take over what slice SLOT of LAYER does; it gets another slot, and the old one ends.
+    """Replace the slice SLOT of LAYER with a new process, which gets a new slot number.
 
-    As `kittiwake scale` otherwise.
+    Options and exit codes are the same as for `kittiwake scale`.
 
     \b
     kittiwake replace matcher 2
@@ -159,18 +159,20 @@ def _change(
         try:
             operation = ask(config_path, lambda admin: admin.wait(number))
         except Interrupted:
-            click.echo(f"kittiwake: operation {number} goes on; see `kittiwake transitions`", err=True)
+            click.echo(f"kittiwake: operation {number} continues; see `kittiwake transitions`", err=True)
             raise
     _show(operation, describe_operation, as_json)
     ctx.exit(1 if operation["state"] == "aborted" else 0)
 
 
-@click.command(short_help="Show what the view changes were.")
+@click.command(short_help="Show recent scaling operations.")
 @cluster_option
 @json_option
 def transitions(config_path: str | None, as_json: bool) -> None:
-    """Show the last operations, oldest first: what was started and stopped, key groups moved and the fewest possible,
-    subscriptions copied and their bytes, how long it took in all and in each phase, and why it was given up if it was.
+    """Show recent scaling operations, oldest first.
+
+    Each row lists the slices started and stopped, the key groups moved and the minimum possible, the subscriptions and
+    bytes copied, the total and per-phase duration, and the reason if the operation was aborted.
 
     \b
     kittiwake transitions
@@ -179,11 +181,13 @@ def transitions(config_path: str | None, as_json: bool) -> None:
     _show(ask(config_path, lambda admin: admin.transitions()), describe_history, as_json)
 
 
-@click.command(short_help="Give up the view change that runs.")
+@click.command(short_help="Abort the running scaling operation.")
 @cluster_option
 @json_option
 def abort(config_path: str | None, as_json: bool) -> None:
-    """Give up the operation that runs. View changes that are decided stay; nothing is lost. Exit code 1 if none runs.
+    """Abort the running scaling operation. Committed view changes remain, and no data is lost.
+
+    Exit code 1 if no operation is running.
 
     \b
     kittiwake abort
@@ -192,7 +196,7 @@ def abort(config_path: str | None, as_json: bool) -> None:
 
 
 def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, Any]]) -> Any:
-    """Return what the cluster of this configuration answers."""
+    """Run `work` with the admin client of the selected cluster, and return its result."""
     config = chosen_config(config_path)
 
     async def asked() -> Any:

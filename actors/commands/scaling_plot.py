@@ -1,6 +1,6 @@
-"""Runs of an autoscaler side by side: the load, the sizes of the layers, and the delay over time.
+"""Plots autoscaler runs side by side: load, layer sizes and latency over time. Predicted intervals are shaded.
 
-For `kittiwake autoscaler replay` and for `bench.autoscale`. What was predicted and not measured is shaded.
+Used by `kittiwake autoscaler replay` and `bench.autoscale`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,14 @@ LEAST_MS = 0.5
 
 
 def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None = None, title: str = "") -> None:
-    """Write the figure; its format is that of the path's ending. Raises: OSError, ValueError for an unknown ending.
+    """Write the plot to `path`, in the format given by its extension.
 
-    target_ms: of the objective on the delay, for a line.
+    Args:
+        target_ms: The latency objective, drawn as a horizontal line.
+
+    Raises:
+        OSError: The file cannot be written.
+        ValueError: The extension is unknown, or there is no data.
     """
     import matplotlib
 
@@ -49,7 +54,7 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
                     axis.axvspan((begin - first) / unit, (end - first) / unit, color="0.94", linewidth=0)
             load.plot(at, [_or_gap(point.rate) for point in trace.points], color="#1f4e9c", linewidth=1)
             for place, layer in enumerate(LAYERS):
-                # Layers of equal size are drawn beside each other.
+                # Offset the lines slightly, so that layers of equal size do not hide each other.
                 counts = [point.sizes[layer] + 0.06 * (place - 1.5) for point in trace.points]
                 sizes.step(at, counts, where="post", color=COLOURS[layer], linewidth=1.3, label=layer.replace("_", " "))
             p99 = [
@@ -77,7 +82,7 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
 
 
 def predicted_spans(points: Sequence[Point]) -> list[tuple[float, float]]:
-    """Return the stretches (begin, end) of what was predicted, in unix seconds."""
+    """Return the (start, end) intervals, in Unix seconds, whose values are predicted rather than measured."""
     spans: list[tuple[float, float]] = []
     begin: float | None = None
     for point in points:

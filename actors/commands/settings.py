@@ -1,7 +1,7 @@
-"""Every setting of a cluster with its default and its meaning: as a YAML file, and as the manual's table.
+"""Lists every cluster setting with its default and description, as YAML or as a Markdown table.
 
-The meanings are those in the docstrings of `cluster.config`, where each key has a paragraph `key: meaning`. They speak
-of the YAML file, so Python's None is null there.
+The descriptions come from the docstrings in `cluster.config`, which have one `key: description` paragraph per setting.
+They describe the YAML file, so they write null for None.
 """
 
 from __future__ import annotations
@@ -21,20 +21,18 @@ WIDTH = 118
 
 
 class Setting(NamedTuple):
-    """One key.
-
-    value:  its default, as YAML.
-    remark: the default in MiB or KiB, and the allowed numbers if they have an upper limit; may be empty.
-    """
+    """One configuration key."""
 
     key: str
     value: str
+    """The default value as YAML."""
     remark: str
+    """The default in MiB or KiB, and the allowed range if it has an upper limit. May be empty."""
     meaning: str
 
 
 class Section(NamedTuple):
-    """Settings that stand below one key; key is empty for those at the top of the file."""
+    """The settings under one top-level key. `key` is empty for the top-level settings themselves."""
 
     key: str
     meaning: str
@@ -42,15 +40,15 @@ class Section(NamedTuple):
 
 
 def sections() -> list[Section]:
-    """Return all settings in the order of the file."""
+    """Return all settings, grouped by section, in the order of their definition."""
     whole = Config()
     below = [key for key in Config.__struct_fields__ if isinstance(getattr(whole, key), Settings)]
     return [_section("", whole), *(_section(key, getattr(whole, key)) for key in below)]
 
 
 def as_yaml() -> str:
-    """Return the defaults as a cluster's YAML file, each below a comment with its meaning."""
-    lines = ["# Every setting of a cluster, with its default and what it means. A file needs those alone that differ."]
+    """Return the default configuration as YAML, with each setting's description as a comment."""
+    lines = ["# Every setting of a cluster, with its default and what it means. List only those that you change."]
     for section in sections():
         indent = "  " if section.key else ""
         lines.append("")
@@ -88,7 +86,7 @@ def _section(key: str, settings: Settings) -> Section:
 
 
 def _ranges(kind: type[Settings]) -> Iterator[tuple[str, str]]:
-    """Yield the keys whose numbers have an upper limit, with what is allowed."""
+    """Yield the name and allowed range of each numeric setting that has an upper limit."""
     described = msgspec.inspect.type_info(kind)
     assert isinstance(described, msgspec.inspect.StructType)
     for field in described.fields:
@@ -99,7 +97,7 @@ def _ranges(kind: type[Settings]) -> Iterator[tuple[str, str]]:
 
 
 def _size(name: str, value: object) -> str:
-    """Return a default in bytes as people say it; nothing for what is small or no size."""
+    """Format a byte-size setting in KiB or MiB. Return "" for other settings and for values below 64 KiB."""
     if not isinstance(value, int) or not name.endswith("bytes") or value < 1 << 16:
         return ""
     return f"{value >> 20} MiB" if value >= 1 << 20 else f"{value >> 10} KiB"

@@ -1,4 +1,4 @@
-"""`kittiwake status`: how a running cluster is."""
+"""`kittiwake status`: prints the state of a running cluster."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from actors.commands.choosing import chosen_config
 from actors.commands.operations import describe_operation, duration, grid_words, has_copies, table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
-from actors.commands.top import look
+from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 
 ADDRESSES = 4
-"""Connection points whose addresses are shown; -v has all."""
+"""Maximum number of connection point addresses shown without -v."""
 
 
-@click.command(short_help="Show how a running cluster is.")
+@click.command(short_help="Show the state of a running cluster.")
 @cluster_option
 @json_option
-@click.option("-v", "--verbose", is_flag=True, help="Also each process with its counters.")
+@click.option("-v", "--verbose", is_flag=True, help="Also list each process with its counters.")
 @click.pass_context
 def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool) -> None:
-    """Show the state of the cluster that runs on this machine, as `kittiwake top` does, once.
+    """Show the state of the cluster on this machine: one snapshot of `kittiwake top`.
 
-    Exit code 0 if all of it serves, 1 if a process is lost or waits for disk space, the cluster is not serving, or none
-    runs.
+    Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, or if a process is lost or
+    waiting for disk space.
 
     \b
     kittiwake status
@@ -44,7 +44,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
         document = run(lambda _: _read(config))
         click.echo(json.dumps(document, indent=2))
     else:
-        view = run(lambda _: _look(config))
+        view = run(lambda _: _snapshot(config))
         document = dict(view.status)
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         if verbose:
@@ -59,14 +59,14 @@ async def _read(config: Config) -> dict[str, Any]:
     return await read_status(config)
 
 
-async def _look(config: Config) -> TopView:
+async def _snapshot(config: Config) -> TopView:
     from actors.commands.asking import open_admin
 
-    return await look(open_admin(config))
+    return await snapshot(open_admin(config))
 
 
 def overview(view: TopView, config: Config, width: int, *, color: bool = False) -> str:
-    """Return what `top` shows, whole, and where clients and data are."""
+    """Return the full `top` screen, followed by the client addresses and the data directory."""
     addresses = [str(one["client_address"]) for one in view.status.get("members", []) if one.get("client_address")]
     mqtt = [str(one["mqtt_address"]) for one in view.status.get("members", []) if one.get("mqtt_address")]
     failed = view.status.get("users", {}).get("failed")
@@ -84,19 +84,19 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *rules_line(view.status),
             f"data in {directory}",
             *disk_line(view.status),
-            *([f"the users stay as they were: {failed}"] if failed else []),
+            *([f"the users are unchanged: {failed}"] if failed else []),
         ]
     )
 
 
 def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
-    """Return a line that says where MQTT clients connect; none if they can't."""
+    """Return a line with the MQTT addresses, or an empty list if there are none."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
     return [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
 
 
 def disk_line(document: Mapping[str, Any]) -> list[str]:
-    """Return a line that names the processes that wait for disk space; none if there are none."""
+    """Return a line that lists the processes waiting for disk space, or an empty list if there are none."""
     waiting = ["coordinator"] if document.get("coordinator", {}).get("disk_full") else []
     members = document.get("members", [])
     waiting += [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("disk_full")]
@@ -104,7 +104,7 @@ def disk_line(document: Mapping[str, Any]) -> list[str]:
 
 
 def rules_line(document: Mapping[str, Any]) -> list[str]:
-    """Return a line about the subscriptions that have a rule, over all connection points; none if there are none."""
+    """Return a line with cluster-wide statistics on stateful rules, or an empty list if there are no rules."""
     slices = [member.get("counters", {}) for member in document.get("members", [])]
 
     def total(name: str) -> int:
@@ -126,7 +126,7 @@ def _first(addresses: Sequence[str]) -> str:
 
 
 def lost_members(document: dict[str, Any]) -> list[str]:
-    """Return the processes that a status document says are lost, such as `matcher 0`."""
+    """Return the names of the lost processes in a status document, such as `matcher 0`."""
     return [f"{row['layer']} {row['slot']}" for row in document.get("members", []) if row.get("state") == "lost"]
 
 

@@ -1,4 +1,4 @@
-"""`kittiwake stop`: ends a running cluster as Ctrl-C does where it was started, and waits until it is over."""
+"""`kittiwake stop`: shuts down a running cluster cleanly and waits until it has exited."""
 
 from __future__ import annotations
 
@@ -19,28 +19,29 @@ from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
-LOOK_S = 0.05
-"""Between two looks whether a process is still there."""
+POLL_S = 0.05
+"""Interval between checks whether a process has exited."""
 LEFT_S = 10.0
-"""How long the processes of a cluster may outlive the one that kept it up."""
+"""How long the cluster's processes may outlive the `kittiwake up` process."""
 
 
-@click.command(short_help="End a running cluster.")
+@click.command(short_help="Stop a running cluster.")
 @click.argument("name", required=False)
 @cluster_option
 def stop(name: str | None, config_path: str | None) -> None:
-    """End the cluster that runs on this machine, or the one called NAME, as Ctrl-C does where it was started: what is
-    durable is on disk, no process is left. Waits until it is over; Ctrl-C ends the waiting alone.
+    """Stop the cluster on this machine, or the one called NAME, and wait until all its processes have exited.
 
-    A cluster that systemd runs stays ended until the service is started again. Exit code 1 if none runs, or several do
-    and none is named.
+    This has the same effect as Ctrl-C in `kittiwake up`: durable data is flushed to disk first. Ctrl-C here only stops
+    waiting. A cluster run by systemd stays stopped until the service is started again.
+
+    Exit code 1 if no cluster is running, or if several are running and none is named.
 
     \b
     kittiwake stop
     kittiwake stop --config mine.yaml
     """
     if name is not None and config_path is not None:
-        raise click.UsageError("NAME and --config both say which cluster: give one of them")
+        raise click.UsageError("NAME and --config both select a cluster: give only one")
     one = _running(name or given_config(config_path))
     members = run(lambda _: _processes(one.config))
     service = service_of(one.run.pid)
@@ -48,23 +49,22 @@ def stop(name: str | None, config_path: str | None) -> None:
     try:
         seconds = run(lambda _: _wait(one, members, service))
     except Interrupted:
-        click.echo(f"kittiwake: cluster {one.run.name!r} goes on ending", err=True)
+        click.echo(f"kittiwake: cluster {one.run.name!r} is still stopping", err=True)
         raise
     if run_path(one.config).exists():
         raise CommandFailure(
-            f"cluster {one.run.name!r} was ended before it had put everything away; `kittiwake up` goes on from what "
-            f"is in {one.config.directory}"
+            f"cluster {one.run.name!r} did not shut down cleanly; `kittiwake up` resumes from {one.config.directory}"
         )
     counted = f" and its {plural(len(members), 'process')}" if members else ""
     click.echo(
-        f"kittiwake: cluster {one.run.name!r}{counted} ended after {seconds:.1f} s; started again, it goes on from "
-        f"what is in {one.config.directory}",
+        f"kittiwake: cluster {one.run.name!r}{counted} ended after {seconds:.1f} s; the next start resumes from "
+        f"{one.config.directory}",
         err=True,
     )
 
 
 def _running(given: str | None) -> Running:
-    """Return the cluster that is meant. Raises KittiwakeError if it does not run, or several do and none is given."""
+    """Return the cluster to stop. Raises KittiwakeError if it is not running or the choice is ambiguous."""
     found = running()
     if given is None:
         if not found:
@@ -76,16 +76,16 @@ def _running(given: str | None) -> Running:
     one = running_in(config.directory, found)
     if one is not None:
         return one
-    read_run_file(config)  # raises where there is none, and names the clusters that run
-    raise KittiwakeError(f"no cluster {config.name!r} runs here: the process that kept it up is gone")
+    read_run_file(config)  # if the run file is missing, raises an error that lists the running clusters
+    raise KittiwakeError(f"no cluster {config.name!r} runs here: its `kittiwake up` process has exited")
 
 
 async def _processes(config: Config) -> dict[int, int]:
-    """Return the cluster's processes on this machine, each with when it began; none if it does not say."""
+    """Return the start time of each of the cluster's local processes by pid. Empty if the cluster does not respond."""
     from actors.commands.asking import open_admin
 
     if config.ray.address is not None:
-        return {}  # they may be on other machines
+        return {}  # with an external Ray, the processes may be on other machines
     try:
         document: dict[str, Any] = await open_admin(config).status()
     except KittiwakeError:
@@ -98,7 +98,7 @@ async def _processes(config: Config) -> dict[int, int]:
 
 
 def _signal(one: Running) -> None:
-    """Ask the process that keeps a cluster up to end it; not a second time, which would end it at once."""
+    """Send SIGINT to `kittiwake up`, unless it is already stopping: a second signal would skip the clean shutdown."""
     name, pid = one.run.name, one.run.pid
     if not is_process(one.run):
         raise CommandFailure(
@@ -112,21 +112,21 @@ def _signal(one: Running) -> None:
         os.kill(pid, signal.SIGINT)
     except PermissionError as error:
         raise CommandFailure(
-            f"cluster {name!r} is another user's: process {pid} takes no signal from this one"
+            f"cluster {name!r} belongs to another user: no permission to signal process {pid}"
         ) from error
     click.echo(f"kittiwake: ending cluster {name!r} (process {pid})", err=True)
 
 
 async def _wait(one: Running, members: dict[int, int], service: Service | None) -> float:
-    """Wait until a cluster has ended with all its processes; return how long it took, in seconds."""
+    """Wait until all of the cluster's processes have exited, and return the elapsed seconds."""
     began_s = time.monotonic()
     while is_process(one.run):
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     if service is not None and service.again and not stay_ended(service):
         raise CommandFailure(f"systemd starts {service.unit} again: `{' '.join(service.stop)}` ends it for good")
     ended_s = time.monotonic()
     while left := [pid for pid, began in members.items() if started_at(pid) == began]:
         if time.monotonic() - ended_s > LEFT_S:
             raise CommandFailure(f"cluster {one.run.name!r} has ended and left processes: {', '.join(map(str, left))}")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return time.monotonic() - began_s

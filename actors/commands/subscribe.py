@@ -1,4 +1,4 @@
-"""`kittiwake sub`: what matches, as JSON lines on stdout."""
+"""`kittiwake sub`: prints matching readings to stdout as JSON lines."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 
 BATCH = 1024
 READINGS = ("reading", "urgent")
-"""What a rule tells with a reading that is printed as without one."""
+"""Kinds of notification that are printed as plain readings, even if a rule emitted them."""
 SILENT_S, SILENT_S_MAX = 5.0, 60.0
-"""After so long without a reading it is asked whether one can come; then again, ever more seldom."""
+"""Initial and maximum interval between checks whether a filter with no matches so far can match at all."""
 
 
-@click.command(short_help="Print what matches, as JSON lines.")
+@click.command(short_help="Print matching readings as JSON lines.")
 @click.argument("filters", metavar="[FILTER...]", nargs=-1)
 @client_options
 @click.option(
@@ -42,16 +42,16 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     metavar="POLICY",
     default="block",
     show_default=True,
-    help="When this end does not keep up: block (slow the publishers down), drop_oldest, drop_newest, "
+    help="What to do if this subscriber is too slow: block (slow the publishers down), drop_oldest, drop_newest, "
     "latest_per_key(ATTRIBUTE) (keep the newest reading for each value), or disconnect. "
-    "How many were dropped is said on stderr.",
+    "Dropped readings are counted on stderr.",
 )
 @click.option(
     "--initial",
     type=click.Choice(["none", "valid"]),
     default="none",
     show_default=True,
-    help="valid: begin with the readings that were published with --valid-for and are valid now, for each FILTER.",
+    help="valid: start with the matching readings that were published with --valid-for and have not expired.",
 )
 @context_option
 @click.option(
@@ -60,7 +60,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     metavar="FILE",
     help="Change the context with each line of FILE (- is stdin), a JSON object. Unused members are ignored.",
 )
-@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N readings.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N readings.")
 @click.option(
     "--envelope", is_flag=True, help="Print publisher, sequence, time and matching filters around each reading."
 )
@@ -74,10 +74,10 @@ def sub(
     context: Context,
     context_from: IO[bytes] | None,
 ) -> None:
-    """Print the readings published from now on, one JSON object a line: all, or those that a FILTER matches, once.
+    """Print newly published readings as JSON lines: all of them, or those that match any FILTER, once each.
 
-    Ctrl-C ends it, with exit code 0. `subscribed` on stderr says from when on nothing is missed; there it is also told
-    when the connection is lost and when it is back, and, on a terminal, why nothing can come.
+    `subscribed` on stderr marks the point from which no reading is missed. Disconnections and reconnections are also
+    reported there and, on a terminal, the reason why a filter cannot match. Ctrl-C exits with code 0.
 
     \b
     kittiwake sub
@@ -88,12 +88,13 @@ def sub(
     kittiwake sub 'temp is number then when temp > 8 lasting 10m per truck'
     kittiwake sub 'near(lat, lon, $lat, $lon, 500) and no2 > $limit' --context limit=40 --context-from gps.pipe
 
-    Behind `then` a FILTER may have a rule, which tells what matters in place of every reading; they are all in
-    cluster/folding/README.md. What is no reading comes as {"what", "per", "at", "since", "attributes"}.
+    A FILTER may have a rule after `then`, which emits selected readings or events instead of every match; see
+    docs/reference/rules.md. An event is printed as {"what", "per", "at", "since", "attributes"}.
 
-    With --envelope a line is {"publisher", "sequence", "time", "filters", "attributes"}: the publisher's number of
-    the reading, seconds since 1970 when the cluster took it in, and the places of the filters that match, from 0. What
-    a rule tells has "what", "per", "at", "since", "rank" and "number" too.
+    With --envelope, each line is {"publisher", "sequence", "time", "filters", "attributes"}. "sequence" is the
+    publisher's sequence number, "time" is when the cluster accepted the reading (Unix seconds), and "filters" lists the
+    zero-based positions of the matching filters. The output of a rule also has "what", "per", "at", "since", "rank" and
+    "number".
     """
     filters = filters or ("true",)
     for text in filters:
@@ -102,7 +103,7 @@ def sub(
             if context_from is None:
                 check_names(text, context)
         except FilterError as error:
-            if error.limit is None:  # the limits are those of the cluster, which checks them
+            if error.limit is None:  # limits are configurable, so leave them to the cluster
                 raise CommandFailure(show_filter_error(text, error) + _quotes_hint(filters)) from error
     try:
         policy_of(policy)
@@ -120,7 +121,7 @@ def sub(
 
 
 def _quotes_hint(filters: tuple[str, ...]) -> str:
-    """Return how to write a filter that the shell has cut into words, or of which it has taken `> 40` for itself."""
+    """Return a hint about quoting if the shell seems to have split the filter, or treated `> 40` as a redirection."""
     whole = " ".join(filters)
     if len(filters) > 1:
         with contextlib.suppress(FilterError):
@@ -142,11 +143,11 @@ async def _subscribe(
     context: Context,
     context_from: IO[bytes] | None,
 ) -> None:
-    telling: asyncio.Task[None] | None = None
+    explaining: asyncio.Task[None] | None = None
     following: asyncio.Task[None] | None = None
     encode = msgspec.json.Encoder().encode
     silent = set(range(len(filters)))
-    """The places of the filters of which nothing has come."""
+    """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
     async with connected(options) as client:
         try:
@@ -155,7 +156,9 @@ async def _subscribe(
             stream = await client.subscribe_many(filters, policy=policy, initial=initial)
             places = {number: place for place, number in enumerate(stream.ids)}
             click.echo("subscribed", err=True)
-            telling = asyncio.create_task(_tell_why_not(client, stream.ids, filters, silent)) if _has_reader() else None
+            explaining = (
+                asyncio.create_task(_explain_silence(client, stream.ids, filters, silent)) if _has_reader() else None
+            )
             if context_from is not None:
                 names = {name for text in filters for name in names_in(text)}
                 following = asyncio.create_task(follow_context(client, context_from, names))
@@ -166,38 +169,40 @@ async def _subscribe(
                 if envelope:
                     lines = [encode(_enveloped(one, places)) for one in notifications]
                 else:
-                    lines = [encode(one.attributes if one.what in READINGS else _told(one)) for one in notifications]
-                # In a thread: while the reader of stdout pauses, the client still answers the cluster's pings.
+                    lines = [encode(one.attributes if one.what in READINGS else _event(one)) for one in notifications]
+                # Write in a thread, so that the client still answers pings while stdout is blocked.
                 await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
         finally:
-            for task in filter(None, (telling, following)):
+            for task in filter(None, (explaining, following)):
                 task.cancel()
             dropped.update(client.dropped)
 
 
 def _has_reader() -> bool:
-    """Tell whether somebody looks at what goes to stderr."""
+    """Return whether stderr is a terminal."""
     return sys.stderr.isatty()
 
 
-async def _tell_why_not(client: Client, ids: Sequence[int], filters: Sequence[str], silent: AbstractSet[int]) -> None:
-    """Say once why nothing has come for a filter, if nothing can: ever more seldom it is asked again."""
-    told: set[int] = set()
+async def _explain_silence(
+    client: Client, ids: Sequence[int], filters: Sequence[str], silent: AbstractSet[int]
+) -> None:
+    """Check the filters that have no matches yet, with exponential backoff, and report once why one cannot match."""
+    explained: set[int] = set()
     published = True
     delay_s = SILENT_S
-    while silent - told:
+    while silent - explained:
         await asyncio.sleep(delay_s)
         delay_s = min(2 * delay_s, SILENT_S_MAX)
-        for place in sorted(silent - told):
+        for place in sorted(silent - explained):
             try:
                 fit = await client.fit(ids[place])
             except KittiwakeError:
-                return  # the cluster does not answer; that a connection is lost is reported elsewhere
+                return  # a lost connection is reported elsewhere
             if not fit.readings and published:
                 published = False
                 click.echo("nothing yet: no reading has been published", err=True)
             if not fit.possible:
-                told.add(place)
+                explained.add(place)
                 which = f" of {filters[place]}" if len(filters) > 1 else ""
                 click.echo(f"nothing yet{which}: {fit}".replace("\n", "; "), err=True)
 
@@ -216,8 +221,8 @@ def _enveloped(notification: Notification, places: dict[int, int]) -> dict[str, 
     return envelope
 
 
-def _told(notification: Notification) -> dict[str, object]:
-    """Return what a rule tells that is no reading."""
+def _event(notification: Notification) -> dict[str, object]:
+    """Return the JSON object for an event emitted by a rule."""
     facts = {name: getattr(notification, name) for name in ("what", "per", "at", "since")}
     return {name: value for name, value in facts.items() if value is not None} | {"attributes": notification.attributes}
 

@@ -1,4 +1,4 @@
-"""Options that say how a table is to be read, where its reader cannot tell or decides otherwise."""
+"""Options that override the automatic detection of a CSV file's format."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _separator(ctx: click.Context, param: click.Parameter, value: str | None) ->
 
 
 def table_options(command: Command) -> Command:
-    """Add the options of tables; the command gets them together, as `table`."""
+    """Add the CSV format options, and pass them to the command as `table`."""
 
     @functools.wraps(command)
     def with_table(
@@ -41,13 +41,13 @@ def table_options(command: Command) -> Command:
         return command(*args, table=table, **others)
 
     options = (
-        click.option("--separator", callback=_separator, metavar="CHAR", help="CSV: what stands between fields."),
-        click.option("--decimal", type=click.Choice([".", ","]), help="CSV: what stands before decimals."),
+        click.option("--separator", callback=_separator, metavar="CHAR", help="CSV: the field separator."),
+        click.option("--decimal", type=click.Choice([".", ","]), help="CSV: the decimal separator."),
         click.option(
-            "--names-in-line", type=click.IntRange(min=1), metavar="N", help="CSV: the line with the columns' names."
+            "--names-in-line", type=click.IntRange(min=1), metavar="N", help="CSV: the number of the header line."
         ),
-        click.option("--text", multiple=True, metavar="COLUMN", help="CSV: a column of text; again for more."),
-        click.option("--encoding", metavar="NAME", help="CSV: such as cp1250, where it is not UTF-8."),
+        click.option("--text", multiple=True, metavar="COLUMN", help="CSV: read this column as text. Repeatable."),
+        click.option("--encoding", metavar="NAME", help="CSV: the character encoding, such as cp1250."),
     )
     found: Any = with_table
     for option in reversed(options):
@@ -56,7 +56,7 @@ def table_options(command: Command) -> Command:
 
 
 def show_form(readings: Readings) -> None:
-    """Say on stderr how a table is read, unless it is a plain one."""
+    """Print the detected CSV format to stderr, unless it is the standard format."""
     read_as = getattr(readings, "read_as", "")
     if read_as:
         click.echo(f"read as: {read_as}", err=True)

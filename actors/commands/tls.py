@@ -1,4 +1,4 @@
-"""`kittiwake tls`: certificates for a trial."""
+"""`kittiwake tls`: generates trial TLS certificates."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ import click
 from actors.commands.failures import CommandFailure
 
 
-@click.group(short_help="Make TLS certificates for a trial.")
+@click.group(short_help="Generate trial TLS certificates.")
 def tls() -> None:
-    """Make the certificates with which clients and connection points speak TLS.
+    """Generate certificates for TLS between clients and connection points.
 
     \b
     kittiwake tls new broker.city.example 192.0.2.7
     """
 
 
-@tls.command(short_help="Make ca.pem, server.pem and server.key.")
+@tls.command(short_help="Generate ca.pem, server.pem and server.key.")
 @click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
 @click.option(
     "--directory",
     type=click.Path(file_okay=False, path_type=Path),
     default=".",
     metavar="DIRECTORY",
-    help="Where the files are written; without it, the working directory.",
+    help="Folder for the files. Default: the working directory.",
 )
 def new(hosts: tuple[str, ...], directory: Path) -> None:
-    """Make a certificate for the names and IP addresses HOST by which clients reach the broker.
+    """Generate a certificate for each DNS name or IP address HOST that clients use to reach the broker.
 
-    Writes ca.pem, which clients get, and server.pem and server.key, which client_port.tls of the configuration names.
-    They are good for a year, and for localhost as well. For other names make new ones; clients then need the new
-    ca.pem. A certificate of your own authority does as well.
+    Writes ca.pem, for the clients, and server.pem and server.key, for client_port.tls in the configuration. The
+    certificate is valid for one year and also covers localhost. To add names, generate new files and give clients the
+    new ca.pem. You can also use a certificate from your own CA.
 
     \b
     kittiwake tls new broker.city.example 192.0.2.7
@@ -41,7 +41,7 @@ def new(hosts: tuple[str, ...], directory: Path) -> None:
     from actors.commands.certificates import new_certificates
 
     if directory != Path():
-        directory = directory.absolute()  # the configuration may be in another folder
+        directory = directory.absolute()  # the configuration file may be in another folder
     files = {name: directory / name for name in ("ca.pem", "server.pem", "server.key")}
     for path in files.values():
         if path.exists():

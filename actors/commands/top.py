@@ -1,7 +1,6 @@
-"""`kittiwake top`: the running cluster in a terminal. What it shows is in `top_view.py`; this asks, draws, reads keys.
+"""`kittiwake top`: polls the cluster, draws the screen and reads keys. `top_view.py` lays out the screen.
 
-Plain escape codes and not a library: of one of those only the padding of columns would be used, and a screen is a list
-of lines that tests compare.
+It uses plain escape codes: a terminal library would only provide column padding, and a list of lines is easy to test.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ OPERATIONS, DECISIONS = 4, 3
 
 @click.command(short_help="Watch a running cluster.")
 @cluster_option
-@click.option("--once", is_flag=True, help="Show it once, and end.")
+@click.option("--once", is_flag=True, help="Print one snapshot and exit.")
 @click.option(
     "--interval",
     "interval_s",
@@ -46,15 +45,16 @@ OPERATIONS, DECISIONS = 4, 3
     default=1.0,
     show_default=True,
     metavar="DURATION",
-    help="Between two looks.",
+    help="Time between refreshes.",
 )
 @json_option
 def top(config_path: str | None, once: bool, interval_s: float, as_json: bool) -> None:
-    """Watch the cluster that runs on this machine: layers and slices, rates, delay, backlog, the last changes and
-    decisions. It comes from the coordinator; rates and delays are of the time between a slice's last two reports.
+    """Watch the cluster on this machine: layers, slices, rates, latency, backlog, and recent scaling decisions.
 
-    q or Ctrl-C ends it. With --json a document is printed for each look, on a line of its own; with --once, once. Where
-    there is no terminal, one of the two is needed.
+    Rates and latencies cover the interval between a slice's last two reports to the coordinator.
+
+    Press q or Ctrl-C to quit. With --json, one JSON line is printed per refresh. If stdout is not a terminal, --json or
+    --once is required.
 
     \b
     kittiwake top
@@ -63,7 +63,7 @@ def top(config_path: str | None, once: bool, interval_s: float, as_json: bool) -
     """
     config = chosen_config(config_path)
     if not (once or as_json or sys.stdout.isatty()):
-        raise click.UsageError("stdout is no terminal: use --once or --json")
+        raise click.UsageError("stdout is not a terminal: use --once or --json")
 
     async def work() -> None:
         from actors.commands.asking import open_admin
@@ -81,19 +81,19 @@ def top(config_path: str | None, once: bool, interval_s: float, as_json: bool) -
             raise
 
 
-async def look(admin: Admin) -> TopView:
-    """Return what the coordinator knows now. Raises KittiwakeError if it does not answer."""
+async def snapshot(admin: Admin) -> TopView:
+    """Fetch the status, recent operations and autoscaler decisions. Raises KittiwakeError if there is no response."""
     status = await admin.status()
     operations = (await admin.transitions())[-OPERATIONS:]
     try:
         decisions = (await admin.autoscaler("explain", count=DECISIONS))["decisions"]
     except KittiwakeError:
-        decisions = []  # it has no autoscaler
+        decisions = []  # the cluster has no autoscaler
     return TopView(datetime.now(), status, operations, decisions)
 
 
 def document(view: TopView) -> dict[str, Any]:
-    """Return a view as plain data."""
+    """Convert a snapshot to a JSON document."""
     return {
         "at": view.at.astimezone().isoformat(timespec="milliseconds"),
         "status": view.status,
@@ -104,7 +104,7 @@ def document(view: TopView) -> dict[str, Any]:
 
 async def _print(admin: Admin, once: bool, as_json: bool, interval_s: float) -> None:
     while True:
-        view = await look(admin)
+        view = await snapshot(admin)
         if as_json:
             click.echo(json.dumps(document(view)))
         else:
@@ -118,7 +118,7 @@ async def _print(admin: Admin, once: bool, as_json: bool, interval_s: float) -> 
 
 
 class Live:
-    """The screen and the keys. keys, out: the terminal's two sides."""
+    """The interactive `top` screen. Reads key presses from `keys` and draws to `out`."""
 
     def __init__(self, admin: Admin, keys: TextIO, out: TextIO) -> None:
         self._admin = admin
@@ -128,8 +128,8 @@ class Live:
         self._ended = asyncio.Event()
 
     async def run(self, interval_s: float) -> None:
-        """Show the cluster until somebody wants no more; the terminal is afterwards as it was."""
-        view = await look(self._admin)  # raises before the screen is taken if no cluster answers
+        """Refresh the screen until the user quits, then restore the terminal."""
+        view = await snapshot(self._admin)  # fail before switching screens if the cluster does not respond
         loop = asyncio.get_running_loop()
         with _raw(self._keys), _taken(self._out):
             loop.add_signal_handler(signal.SIGWINCH, self._draw)
@@ -140,15 +140,15 @@ class Live:
                     with contextlib.suppress(TimeoutError):
                         await asyncio.wait_for(self._ended.wait(), interval_s)
                     if not self._ended.is_set():
-                        await self._look_again()
+                        await self._refresh()
             finally:
                 loop.remove_reader(self._keys.fileno())
                 loop.remove_signal_handler(signal.SIGWINCH)
 
-    async def _look_again(self) -> None:
+    async def _refresh(self) -> None:
         assert self._view is not None, "there was a first look"
         try:
-            self._show(await look(self._admin))
+            self._show(await snapshot(self._admin))
         except KittiwakeError as error:
             last = self._view
             said = f"as of {last.at:%H:%M:%S}: {error}"
@@ -163,7 +163,8 @@ class Live:
             return
         columns, lines = os.get_terminal_size(self._out.fileno())
         rows = screen(self._view, columns, lines, color=True)
-        text = "\r\n".join(TO_LINE_END + row for row in rows)  # cleared first: after a full line it would lose its end
+        # Clear each line before writing it: clearing after a full-width line would erase its last character.
+        text = "\r\n".join(TO_LINE_END + row for row in rows)
         self._out.write(HOME + text + TO_SCREEN_END)
         self._out.flush()
 
@@ -175,7 +176,7 @@ class Live:
 
 @contextlib.contextmanager
 def _raw(keys: TextIO) -> Iterator[None]:
-    """Have keys at once and unseen; Ctrl-C stays a signal. What is no terminal stays as it is."""
+    """Read keys unbuffered and without echo, if the input is a terminal. Ctrl-C still raises SIGINT."""
     import termios
     import tty
 
@@ -192,7 +193,7 @@ def _raw(keys: TextIO) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _taken(out: TextIO) -> Iterator[None]:
-    """Have a screen of its own; what was there is back afterwards."""
+    """Switch to the terminal's alternate screen, and switch back on exit."""
     out.write(TAKE_SCREEN)
     try:
         yield

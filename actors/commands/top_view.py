@@ -1,7 +1,7 @@
-"""What `kittiwake top` shows, as lines: a pure function of what is known and of the terminal's size.
+"""Lays out the `kittiwake top` screen, as a pure function of a cluster snapshot and the terminal size.
 
-A screen never has more lines than the terminal, nor longer ones. What does not fit goes in this order: columns, by how
-much they tell; the last changes and decisions; of the slices those that have least to do, each layer saying how many.
+The output always fits the terminal. If it is too narrow, the least important columns are dropped. If it is too short,
+the recent changes and decisions are dropped first, then the least busy slices.
 """
 
 from __future__ import annotations
@@ -21,45 +21,41 @@ Segment = tuple[str, Style]
 
 CODES: dict[Style, str] = {"bold": "1", "dim": "2", "head": "7", "green": "32", "yellow": "33", "red": "31"}
 BUSY, OVERLOADED = 0.7, 0.85
-"""Shares of time in use that are shown yellow and red, as in the dashboards and the alert KittiwakeSliceBusy."""
+"""Utilisation thresholds for yellow and red. They match the dashboards and the KittiwakeSliceBusy alert."""
 FOOTER_LEAST = 3
-"""Lines that changes and decisions keep while slices compete for the room, where there are TALL lines."""
+"""Lines reserved for changes and decisions if the terminal has at least TALL lines."""
 TALL = 16
 GAP = "  "
 HELD = ("subscriptions", "sessions")
-"""Counters that are shown besides the measures."""
+"""Slice counters that are shown in addition to the rates."""
 
 
 @dataclass(frozen=True)
 class TopView:
-    """What is known at one moment.
-
-    at:         the time of day that is shown.
-    status:     the coordinator's document, as of `kittiwake status --json`.
-    operations: as of `kittiwake transitions`, oldest first.
-    decisions:  the autoscaler's entries (autoscaler.controller.Entry as documents), oldest first.
-    trouble:    why all this is old; "" if it is not.
-    """
+    """A snapshot of the cluster for one screen."""
 
     at: datetime
     status: Document
+    """The document that `kittiwake status --json` prints."""
     operations: Sequence[Document] = ()
+    """Recent scaling operations, oldest first."""
     decisions: Sequence[Document] = ()
+    """Recent autoscaler decisions (`autoscaler.controller.Entry` as JSON), oldest first."""
     trouble: str = ""
+    """Why the snapshot is stale, or "" if it is current."""
 
 
 @dataclass(frozen=True)
 class _Row:
-    """One line of the table. who: the layer, or the layer and the slot. of: its measures. use: what it is ranked by.
-
-    partition: of a matcher, if it is known.
-    """
+    """One table row, for a slice or for a whole layer."""
 
     layer: str
     who: str
+    """The row's label."""
     state: str
     pid: str
     of: Document
+    """The row's metrics by name."""
     is_layer: bool = False
     partition: int | None = None
 
@@ -70,7 +66,7 @@ class _Row:
 
 @dataclass(frozen=True)
 class _Column:
-    """keep: the greater, the later it is left out."""
+    """A table column. On a narrow terminal, the columns with the lowest `keep` are dropped first."""
 
     head: str
     keep: int
@@ -79,20 +75,20 @@ class _Column:
 
 
 def screen(view: TopView, width: int, height: int, *, color: bool = False) -> list[str]:
-    """Return at most `height` lines of at most `width` columns each, with the codes of colours if asked for."""
+    """Render at most `height` lines of at most `width` columns, with ANSI colours if `color` is set."""
     top = [*_summary(view, width), []]
     rows = _rows(view)
     rest = max(height - len(top) - 1, 0)
     footer = _footer(view)
     wanted = sum(len(group) + (len(group) > 1) for group in rows)
-    room = max(rest - wanted, min(FOOTER_LEAST, len(footer)) if height >= TALL else 0)
-    footer = footer[: min(room, rest)]
+    space = max(rest - wanted, min(FOOTER_LEAST, len(footer)) if height >= TALL else 0)
+    footer = footer[: min(space, rest)]
     shown = _fitting(rows, rest - len(footer))
     lines = [*top, *_table(shown, width), *footer][:height]
     return [_painted(_clipped(line, width), color) for line in lines]
 
 
-# The head --------------------------------------------------------------------------------------------------------
+# Header ------------------------------------------------------------------------------------------------------------
 
 
 def _summary(view: TopView, width: int) -> list[list[Segment]]:
@@ -162,7 +158,7 @@ def _ms(milliseconds: float) -> str:
 
 
 def number(count: float) -> str:
-    """Return a count in at most six characters: `9,999`, `12.3k`, `1.23M`."""
+    """Format a count in at most six characters: `9,999`, `12.3k`, `1.23M`."""
     for limit, factor, letter in ((9999.5, 1, ""), (999.5e3, 1e3, "k"), (999.5e6, 1e6, "M"), (999.5e9, 1e9, "G")):
         if abs(count) < limit:
             return f"{count:,.0f}" if not letter else f"{count / factor:.3g}{letter}"
@@ -170,15 +166,15 @@ def number(count: float) -> str:
 
 
 def rate(per_s: float | None) -> str:
-    """Return a rate as a count; `-` if it is not known."""
+    """Format a rate like `number`, or as `-` if it is unknown."""
     return "-" if per_s is None else number(per_s)
 
 
-# The table -------------------------------------------------------------------------------------------------------
+# Table -------------------------------------------------------------------------------------------------------------
 
 
 def _rows(view: TopView) -> list[list[_Row]]:
-    """Return the slices by layer, in the order of the status."""
+    """Return one row per slice, grouped by layer."""
     groups: dict[str, list[_Row]] = {}
     for member in view.status.get("members", []):
         layer = member["layer"]
@@ -194,7 +190,7 @@ def _rows(view: TopView) -> list[list[_Row]]:
 
 
 def _whole(rows: list[_Row], shown: int) -> _Row:
-    """Return the row of a layer: the busiest slice's time, and sums that count nothing twice."""
+    """Return a layer's summary row: the highest utilisation, and totals that count replicated work once."""
     first = rows[0]
     measures: Document = {}
     for name in {name for row in rows for name in row.of}:
@@ -203,9 +199,9 @@ def _whole(rows: list[_Row], shown: int) -> _Row:
             measures[name] = None
         elif name == "useful_share":
             measures[name] = max(values)
-        elif first.layer == MATCHER and name == "publications_per_s":  # every partition gets all of them
+        elif first.layer == MATCHER and name == "publications_per_s":  # every partition receives all publications
             measures[name] = max(sum(copies) for copies in _by_partition(rows, name))
-        elif first.layer == MATCHER and name == "subscriptions":  # every copy holds all of its partition's
+        elif first.layer == MATCHER and name == "subscriptions":  # copies hold the same subscriptions
             measures[name] = sum(max(copies) for copies in _by_partition(rows, name))
         else:
             measures[name] = sum(values)
@@ -218,7 +214,7 @@ def _whole(rows: list[_Row], shown: int) -> _Row:
 
 
 def _by_partition(rows: list[_Row], name: str) -> list[list[float]]:
-    """Return a measure of the copies of each partition. Without known partitions, every matcher is one."""
+    """Group a metric's values by matcher partition. If partitions are unknown, each matcher forms its own group."""
     groups: dict[int | None, list[float]] = {}
     for row in rows:
         groups.setdefault(row.partition, []).append(row.of.get(name) or 0)
@@ -226,14 +222,14 @@ def _by_partition(rows: list[_Row], name: str) -> list[list[float]]:
     return list(groups.values()) or [[value] for value in apart]
 
 
-def _fitting(groups: list[list[_Row]], room: int) -> list[_Row]:
-    """Return rows for so many lines: all of them, or the layers' and the busiest slices'."""
+def _fitting(groups: list[list[_Row]], space: int) -> list[_Row]:
+    """Select the rows that fit the available lines, preferring layer summaries, lost slices and the busiest slices."""
     needed = sum(len(group) + (len(group) > 1) for group in groups)
     busiest = sorted((row for group in groups for row in group), key=lambda row: (row.state != "lost", -row.use))
     chosen = {id(row) for row in busiest}
-    if needed > room:
+    if needed > space:
         singles = [row for group in groups if len(group) == 1 for row in group]
-        left = max(room - len(groups), 0)
+        left = max(space - len(groups), 0)
         chosen = {id(row) for row in singles}
         chosen |= {id(row) for row in [row for row in busiest if id(row) not in chosen][:left]}
     rows: list[_Row] = []
@@ -242,7 +238,7 @@ def _fitting(groups: list[list[_Row]], room: int) -> list[_Row]:
         if len(group) > 1:
             rows.append(_whole(group, len(shown)))
         rows += shown
-    return rows[:room] if room > 0 else []
+    return rows[:space] if space > 0 else []
 
 
 def _bar(share: float | None, width: int = 10) -> str:
@@ -312,7 +308,7 @@ def _table(rows: Sequence[_Row], width: int) -> list[list[Segment]]:
     return [[(head.ljust(width), "head")], *(line(row) for row in cells)]
 
 
-# The foot --------------------------------------------------------------------------------------------------------
+# Footer ------------------------------------------------------------------------------------------------------------
 
 
 @dataclass
@@ -355,11 +351,11 @@ def _operation(operation: Document) -> Segment:
     return text + (f"; {operation['reason']}" if operation["reason"] else ""), "red" if state == "aborted" else ""
 
 
-# To the terminal -------------------------------------------------------------------------------------------------
+# Terminal output ---------------------------------------------------------------------------------------------------
 
 
 def _clipped(line: list[Segment], width: int) -> list[Segment]:
-    """Cut a line off at the width, with a mark where something is missing."""
+    """Truncate a line to the width, ending it with an ellipsis."""
     if sum(len(text) for text, _ in line) <= width:
         return line
     cut: list[Segment] = []

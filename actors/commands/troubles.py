@@ -1,4 +1,4 @@
-"""Shows what of a source could not be used."""
+"""Reports the parts of an input file that could not be used."""
 
 from __future__ import annotations
 
@@ -9,10 +9,7 @@ from cluster.readings import ReadingsReport
 
 
 def show_troubles(report: ReadingsReport, *, err: bool = True) -> None:
-    """List the rows and lines that could not be used, each with its place, and how many more there were.
-
-    Before them comes what was published otherwise than it was written.
-    """
+    """Print notes on values that were converted, then the unusable rows with their positions."""
     for note in report.notes.values():
         click.echo(str(note), err=err)
     for trouble in report.troubles:
@@ -23,7 +20,7 @@ def show_troubles(report: ReadingsReport, *, err: bool = True) -> None:
 
 
 def describe_report(report: ReadingsReport) -> str:
-    """Return the report's counts as a sentence."""
+    """Format the report's counts as a sentence."""
     return (
         f"read {plural(report.values, 'value')} in {plural(report.rows, 'row')}, {report.valid:,} valid, "
         f"{report.published:,} taken; {plural(report.unused_rows, 'row')} could not be used"

@@ -1,4 +1,4 @@
-"""`kittiwake user`: who may log in, and as what."""
+"""`kittiwake user`: manages users, their roles and their secrets."""
 
 from __future__ import annotations
 
@@ -36,48 +36,46 @@ from cluster.users.secrets import (
 )
 
 PASSWORD_CHARACTERS = 8
-"""The fewest that a chosen password has."""
+"""Minimum length of a user-chosen password."""
 FOREVER_S = 100 * 365 * 86_400
 
 password_option = click.option(
     "--password",
     "asks",
     is_flag=True,
-    help="Ask for a password, or read it from stdin if that is no terminal; without it a secret is made and printed.",
+    help="Prompt for a password, or read it from piped stdin. Default: generate and print a secret.",
 )
 
 
-@click.group(short_help="Say who may log in, and what each may do.")
+@click.group(short_help="Manage users and their roles.")
 @click.pass_context
 def user(ctx: click.Context) -> None:
-    """Change the users of a cluster. What a role may do stands in the file users.yaml, which `list` names.
+    """Manage the users of a cluster. Roles are defined in users.yaml, whose path `kittiwake user list` prints.
 
-    A change is in force at once, for connected clients as well. With the first user everybody needs a login; without
-    any, all may do everything.
+    Changes take effect immediately, even for connected clients. A cluster without users allows every client to do
+    everything. Once it has a user, every client must log in.
 
     \b
     kittiwake user add pza-espana --role publisher
     kittiwake user list
     """
-    gc.disable()  # a file with 10,000 users is parsed four times as fast, and the command ends soon
+    gc.disable()  # parses a file of 10,000 users four times as fast, and the command is short-lived
     ctx.call_on_close(gc.enable)
 
 
 @user.command(short_help="Add a user, and print the secret.")
 @click.argument("name")
-@click.option("--role", metavar="ROLE", help="What the user may do: the name of a role in users.yaml.")
+@click.option("--role", metavar="ROLE", help="The user's role, as defined in users.yaml.")
 @password_option
 @click.option(
-    "--certificate", metavar="HOST", help="Make no secret: the user logs in with a certificate for this name."
+    "--certificate", metavar="HOST", help="Log in with a client certificate for this name instead of a secret."
 )
-@click.option(
-    "--yes", is_flag=True, help="With the first user: disconnect all clients without a login, and do not ask."
-)
+@click.option("--yes", is_flag=True, help="For the first user: disconnect anonymous clients without confirmation.")
 @cluster_option
 def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: bool, config_path: str | None) -> None:
-    """Add a user. The secret, which only this prints, goes to stdout.
+    """Add a user and print the generated secret to stdout. The secret cannot be shown again.
 
-    Where there are no users yet, the file is made, with the roles operator (all), publisher and subscriber.
+    Adding the first user creates users.yaml with the roles operator (all permissions), publisher and subscriber.
 
     \b
     kittiwake user add pza-espana --role publisher
@@ -107,7 +105,7 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
     added = User(role=str(role), secrets=() if stored is None else (str(stored),), certificate=certificate)
 
     def edit(text: str, source: str) -> str:
-        check(text, source)  # another command may have been faster
+        check(text, source)  # another command may have changed the file before we locked it
         return with_user(text, name, added, source)
 
     if is_new:
@@ -119,15 +117,15 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
 @cluster_option
 @json_option
 def list_users(config_path: str | None, as_json: bool) -> None:
-    """Show the users, their roles, and how they log in.
+    """List the users with their roles and login methods.
 
-    Where the cluster runs, also each user's connections, subscriptions, size of filters and rates, measured for a
-    second, and the limits of its role that hold it back.
+    If the cluster is running, also show each user's connections, subscriptions, filter size, rates (measured over one
+    second), and the role limits that are throttling the user.
     """
     show_users(_config(config_path), as_json=as_json)
 
 
-@user.command(short_help="Give a user another secret.")
+@user.command(short_help="Replace a user's secret.")
 @click.argument("name")
 @click.option(
     "--keep",
@@ -135,12 +133,12 @@ def list_users(config_path: str | None, as_json: bool) -> None:
     type=DurationType(),
     default=0.0,
     metavar="TIME",
-    help="How long the former secrets go on working, such as 24h; without it they end at once.",
+    help="How long the old secrets remain valid, such as 24h. Default: they are revoked immediately.",
 )
 @password_option
 @cluster_option
 def rotate(name: str, keep_s: float, asks: bool, config_path: str | None) -> None:
-    """Give a user another secret, which goes to stdout.
+    """Replace a user's secret and print the new one to stdout.
 
     \b
     kittiwake user rotate pza-espana --keep 24h
@@ -162,20 +160,20 @@ def rotate(name: str, keep_s: float, asks: bool, config_path: str | None) -> Non
     _change(config, _edit_of(config, name, rotated), shown)
 
 
-@user.command(short_help="Keep a user out until it is enabled again.")
+@user.command(short_help="Disable a user.")
 @click.argument("name")
 @cluster_option
 def disable(name: str, config_path: str | None) -> None:
-    """Keep a user out: its connections end. Its durable sessions go on collecting; `enable` lets it in again."""
+    """Disable a user and close its connections. Its durable sessions keep queueing notifications."""
     config = _config(config_path)
     _change(config, _edit_of(config, name, lambda one, _: replace(one, disabled=True)))
 
 
-@user.command(short_help="Let a disabled user in again.")
+@user.command(short_help="Enable a disabled user.")
 @click.argument("name")
 @cluster_option
 def enable(name: str, config_path: str | None) -> None:
-    """Let a disabled user in again, with the secrets that it had."""
+    """Enable a disabled user. Its existing secrets work again."""
     config = _config(config_path)
     _change(config, _edit_of(config, name, lambda one, _: replace(one, disabled=False)))
 
@@ -184,7 +182,7 @@ def enable(name: str, config_path: str | None) -> None:
 @click.argument("name")
 @cluster_option
 def remove(name: str, config_path: str | None) -> None:
-    """Remove a user: its connections end, and so do its durable sessions, with what they have collected."""
+    """Remove a user, close its connections, and delete its durable sessions with their queued notifications."""
     config = _config(config_path)
 
     def edit(text: str, source: str) -> str:
@@ -200,12 +198,12 @@ def remove(name: str, config_path: str | None) -> None:
     _change(config, edit)
 
 
-@user.command(short_help="Give a user another role.")
+@user.command(short_help="Change a user's role.")
 @click.argument("name")
 @click.argument("role")
 @cluster_option
 def role(name: str, role: str, config_path: str | None) -> None:
-    """Give a user another role: what it receives changes at once, also where it is connected.
+    """Change a user's role. The new permissions apply immediately, even to open connections.
 
     \b
     kittiwake user role maria operator
@@ -220,7 +218,7 @@ def role(name: str, role: str, config_path: str | None) -> None:
     _change(config, _edit_of(config, name, changed))
 
 
-@user.command(short_help="Try what a user may do.")
+@user.command(short_help="Check a user's permissions.")
 @click.argument("name")
 @click.option("--publish", metavar="JSON", help="May the user publish this reading?")
 @click.option("--receive", metavar="JSON", help="May the user receive this reading?")
@@ -235,7 +233,7 @@ def check(
     filter: str | None,
     config_path: str | None,
 ) -> None:
-    """Tell what the user may do, and why, also while no cluster runs. Exit code 0 for yes, 1 for no.
+    """Check a user's permissions and explain the result. Exit code 0 if allowed, 1 if not. Needs no cluster.
 
     \b
     kittiwake user check pza-espana
@@ -251,14 +249,14 @@ def check(
 
 
 def _config(path: str | None) -> Config:
-    """Return the settings that count: of a cluster that runs those with which it was started."""
+    """Return the effective configuration. For a running cluster, this is the one that it was started with."""
     config = chosen_config(path, guarded=False)
     one = running_in(config.directory, running())
     return config if one is None else one.config
 
 
 def _user_in(document: UsersDocument, name: str) -> User:
-    """Return the user of this name. Raises CommandFailure."""
+    """Return the named user, or raise CommandFailure with a suggestion."""
     if name not in document.users:
         near = difflib.get_close_matches(name, document.users, 1)
         hint = f" Did you mean {near[0]}?" if near else " `kittiwake user list` shows them."
@@ -267,7 +265,7 @@ def _user_in(document: UsersDocument, name: str) -> User:
 
 
 def _edit_of(config: Config, name: str, changed: Callable[[User, Collection[str]], User]) -> Edit:
-    """Return the change of the file that makes another user of the one with this name. changed: also gets the roles."""
+    """Return an edit of the users file that replaces the named user with `changed(user, roles)`."""
 
     def edit(text: str, source: str) -> str:
         document = UsersReader(config.users_file).read(text)
@@ -281,17 +279,17 @@ def _change(config: Config, edit: Edit, secret: str | None = None) -> None:
 
 
 def _confirm(connections: int) -> None:
-    """Ask whether the connections of an open cluster may end. Raises click.Abort."""
+    """Ask for confirmation before disconnecting clients that have no login. Raises click.Abort if declined."""
     if not connections:
         return
-    told = f"{plural(connections, 'client')} connected without a login will be disconnected"
+    warning = f"{plural(connections, 'client')} connected without a login will be disconnected"
     if not sys.stdin.isatty():
-        raise CommandFailure(f"{told}, as this is the first user; --yes accepts that")
-    click.confirm(f"This is the first user: {told}. Go on?", abort=True, err=True)
+        raise CommandFailure(f"{warning}, as this is the first user; --yes accepts that")
+    click.confirm(f"This is the first user: {warning}. Go on?", abort=True, err=True)
 
 
 def _new_secret(asks: bool) -> tuple[StoredSecret, str | None]:
-    """Return what to keep of a new secret, and the secret itself if it was made here."""
+    """Return the hash of a new secret or password, and the secret itself if it was generated."""
     if not asks:
         made = made_secret(secrets.token_bytes(MADE_BYTES))
         return stored_secret(made), made

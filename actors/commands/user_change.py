@@ -1,4 +1,4 @@
-"""Changes the file with the users, and brings the change into force where the cluster runs."""
+"""Edits the users file and applies the change to the running cluster."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from cluster.users.editing import NEW_FILE
 from cluster.users.permission import role_warnings
 
 IN_FORCE_S = 30.0
-"""How long to wait until a change holds everywhere."""
-LOOK_S = 0.1
+"""How long to wait until every connection point has applied a change."""
+POLL_S = 0.1
 
 Edit = Callable[[str, str], str]
-"""The file's text and its name, for errors -> the text after the change. Raises KittiwakeError."""
+"""A function from the users file's text and name to its new text. Raises KittiwakeError to cancel the change."""
 
 
 def users_of(path: Path) -> UsersDocument:
-    """Return who the users are. Raises KittiwakeError if there are none."""
+    """Read the users file and print its warnings. Raises KittiwakeError if it does not exist."""
     if not path.exists():
         raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {path}")
     reader = UsersReader(path)
@@ -47,16 +47,20 @@ def _warn(reader: UsersReader, document: UsersDocument) -> None:
 
 
 def read_text(path: Path) -> str:
-    """Return what the file says, or what a new one would."""
+    """Return the text of the users file, or the template for a new file if it is missing or empty."""
     text = path.read_text(encoding="utf-8-sig") if path.exists() else ""
     return text if text.strip() else NEW_FILE
 
 
 async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
-    """Change the file, and say where the change is in force.
+    """Edit the users file, send it to the cluster if it is running, and report where the change took effect.
 
-    secret: a new one, which is printed once the file has what is kept of it.
-    Raises: KittiwakeError if nothing was changed; CommandFailure if the change is not in force everywhere.
+    Args:
+        secret: A new secret to print once its hash is saved.
+
+    Raises:
+        KittiwakeError: The file was not changed.
+        CommandFailure: The file was changed, but not every connection point has applied it.
     """
     path = config.users_file
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -72,18 +76,18 @@ async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
             click.echo("the secret, which is not shown again:", err=True)
             click.echo(secret)
         if admin is None:
-            click.echo(f"written to {path}; it holds when the cluster starts", err=True)
+            click.echo(f"written to {path}; it takes effect when the cluster starts", err=True)
             return
         try:
             state = await admin.users(encode(document), failed="\n".join(reader.damage))
         except KittiwakeError as error:
-            later = "`kittiwake up` hands it over as soon as it can"
+            later = "`kittiwake up` will apply it as soon as it can"
             raise CommandFailure(f"not in force yet: {error}; {later}") from error
     await _in_force(admin, state)
 
 
 async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
-    """Return when the version of this state holds at all connection points. Raises CommandFailure if it takes long."""
+    """Wait until all connection points have applied this version of the users. Raises CommandFailure on timeout."""
     version: int = state["version"]
     deadline = time.monotonic() + IN_FORCE_S
     trouble = ""
@@ -91,7 +95,7 @@ async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
         if time.monotonic() > deadline:
             waiting = ", ".join(name.replace("_", " ") for name in state["waiting"])
             raise CommandFailure(f"not in force yet at {waiting}{trouble}")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         try:
             state, trouble = await admin.users(), ""
         except KittiwakeError as error:
@@ -101,13 +105,13 @@ async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
 
 
 def admin_for(config: Config) -> Admin | None:
-    """Return whom to tell of changes; None if the cluster does not run."""
+    """Return an admin client for the cluster, or None if it is not running."""
     one = running_in(config.directory, running())
     return None if one is None else admin_of(one.run)
 
 
 async def open_connections(config: Config) -> int:
-    """Return how many clients are connected to a cluster without users; 0 if it has users, or does not run."""
+    """Return the number of clients connected without a login: 0 if the cluster has users or is not running."""
     admin = admin_for(config)
     if admin is None or (await admin.users())["version"]:
         return 0

@@ -1,4 +1,4 @@
-"""Tells what a user may publish and receive, with the reason."""
+"""Checks and explains what a user may publish and receive, for `kittiwake user check`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 
 class Verdict(NamedTuple):
-    """One answer. text: a line that begins with yes or no."""
+    """The result of one permission check, with its explanation."""
 
     allowed: bool
     text: str
@@ -43,7 +43,11 @@ def verdicts(
     filter: str | None,
     config: Config,
 ) -> list[Verdict]:
-    """Return an answer for each question; without any, what the user may do. Raises CommandFailure for bad input."""
+    """Run each requested permission check, or describe the user's role if none is requested.
+
+    Raises:
+        CommandFailure: A reading or the filter is invalid.
+    """
     permission = Permission(name, user.role, document.roles[user.role])
     found = []
     if user.disabled:
@@ -115,7 +119,7 @@ async def _conditions(config: Config) -> dict[str, Definition]:
 
 
 def _packed(text: str, option: str, config: Config) -> bytes:
-    """Return a reading as the client would send it. Raises CommandFailure."""
+    """Parse a JSON reading and encode it as the client would. Raises CommandFailure if it is invalid."""
     try:
         attributes: Any = json.loads(text)
     except (ValueError, RecursionError) as error:

@@ -1,4 +1,4 @@
-"""`kittiwake user list`: the users of the file, and what each uses of the cluster if that runs."""
+"""`kittiwake user list`: lists the users and, if the cluster is running, their resource usage."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from cluster.users.document import User
 from cluster.users.usage import Usage
 
 MEASURE_S = 1.1
-"""Between two questions; connection points measure rates over a second at least."""
+"""Interval between the two usage requests. Connection points need at least one second to measure a rate."""
 USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "FILTER BYTES", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
 
 
 def show_users(config: Config, *, as_json: bool) -> None:
-    """Print a row for each user of the file, and for each user of a token or directory that has a session."""
+    """Print a row for each user in the users file, and for each token or directory user with a session."""
     users = users_of(config.users_file).users
     usage = run(lambda _: _measured(config))
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
@@ -41,7 +41,7 @@ def show_users(config: Config, *, as_json: bool) -> None:
 
 
 async def _measured(config: Config) -> dict[str, Usage] | None:
-    """Return what the users with a session use; None if the cluster does not run or answer."""
+    """Return the resource usage of each user with a session, or None if the cluster is unreachable."""
     admin = admin_for(config)
     if admin is None:
         return None
@@ -70,7 +70,7 @@ def _cells(usage: Usage) -> tuple[str, ...]:
 
 
 def _logs_in_by(one: User) -> str:
-    """Return how a user logs in: `a secret, a password until 2026-12-24T21:30:00Z`."""
+    """Describe a user's login methods, for example `a secret, a password until 2026-12-24T21:30:00Z`."""
     ways = []
     for text in one.secrets:
         kind, _, until = text.partition(" until ")

@@ -1,4 +1,4 @@
-"""`kittiwake web`."""
+"""`kittiwake web`: serves the live map and the console in a separate process."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from cluster.config import Config, load_config
     "--port",
     type=click.IntRange(0, 65535),
     metavar="PORT",
-    help="Where browsers connect, in place of web.port; 0 takes any free port.",
+    help="HTTP port; overrides web.port. 0 picks a free port.",
 )
-@click.option("--dev", is_flag=True, help="Read the page's files again at each reload, for those who edit them.")
+@click.option("--dev", is_flag=True, help="Re-read the page's files on each reload, for development.")
 def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -> None:
     """Serve the web page until SIGINT (Ctrl-C) or SIGTERM, and print its address.
 
-    `kittiwake up` serves the page itself. This command is for another machine, or for a cluster with
-    `web: {enabled: false}`. The settings are in the section `web` of the configuration.
+    `kittiwake up` already serves the page. Use this command on another machine, or for a cluster with `web: {enabled:
+    false}`. The settings are in the `web` section of the configuration.
 
     \b
     kittiwake web --port 8080
@@ -53,7 +53,7 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
         path = given_config(config_path)
         config = Config() if path is None else load_config(path)
         site = Site(config, partial(remote_client, config, url), local=False, files=PageFiles(reread=dev))
-        site.connect()  # a wrong address or a missing file is reported at once
+        site.connect()  # fail early on an invalid URL or a missing file
     check_files(config)
     with listen(config.web if port is None else replace(config.web, port=port)) as listener:
         address = page_url(config, listener)

@@ -1,4 +1,4 @@
-"""`kittiwake why`: why a subscription matches a publication or does not, and what became of its delivery."""
+"""`kittiwake why`: explains whether a subscription matches a publication, and whether it was delivered."""
 
 from __future__ import annotations
 
@@ -22,33 +22,33 @@ from cluster.readings.tabular import LINE_BYTES_MAX
 
 ENVELOPE = {"publisher", "sequence", "time", "filters", "attributes"}
 ENVELOPE |= {"what", "per", "at", "since", "rank", "number"}
-"""The keys of what `kittiwake sub --envelope` prints; `attributes` makes it one."""
+"""The keys that `kittiwake sub --envelope` prints. An object counts as an envelope only if it has `attributes`."""
 
 LINES = 200
-"""Of an explanation that are printed: a normal form may have thousands of predicates."""
+"""Maximum number of explanation lines printed. A normal form can have thousands of predicates."""
 
 Document = dict[str, Any]
 
 
 class NoAnswer(click.ClickException):
-    """Ends the command with exit code 2: 1 says that it does not match."""
+    """Exits with code 2, because code 1 means that the subscription does not match."""
 
     exit_code = 2
 
 
 class Publication(msgspec.Struct):
-    """What PUBLICATION holds. publisher, sequence: who sent it and its number, "" and 0 if it does not say."""
+    """The content of PUBLICATION.json. `publisher` and `sequence` are "" and 0 if unknown."""
 
     attributes: Document
     publisher: str = ""
     sequence: int = 0
 
 
-@click.command(short_help="Tell why a subscription matches a reading or not.")
+@click.command(short_help="Explain whether a subscription matches a reading.")
 @click.argument("subscription")
 @click.argument("publication", type=click.File("rb"), metavar="PUBLICATION.json")
-@click.option("--publisher", metavar="ID", help="The client that published it, to tell what became of it.")
-@click.option("--sequence", type=click.IntRange(min=1), metavar="N", help="Its publisher's number of it.")
+@click.option("--publisher", metavar="ID", help="The publisher's client id, to look up the delivery status.")
+@click.option("--sequence", type=click.IntRange(min=1), metavar="N", help="The publication's sequence number.")
 @context_option
 @cluster_option
 @json_option
@@ -63,14 +63,14 @@ def why(
     as_json: bool,
     context: Context,
 ) -> None:
-    """Tell, predicate by predicate, why SUBSCRIPTION matches the reading in PUBLICATION.json (- is stdin) or not.
+    """Explain, predicate by predicate, whether SUBSCRIPTION matches the reading in PUBLICATION.json (- for stdin).
 
-    SUBSCRIPTION is the text of a filter, which needs no cluster; or CLIENT_ID/NUMBER, a client that is logged in and
-    its own number of the subscription, or the cluster's id of it: then the running cluster is asked for the filter in
-    force, and, if the publisher and its sequence are given, for what became of the delivery. A line of `kittiwake sub
-    --envelope` has both.
+    SUBSCRIPTION is either a filter, which needs no cluster, or an open subscription: CLIENT_ID/NUMBER (the client's own
+    subscription number) or the cluster's subscription id. For an open subscription, the cluster reports the active
+    filter and, given --publisher and --sequence, the delivery status. A line from `kittiwake sub --envelope` already
+    includes both values.
 
-    Exit code 0 if it matches, 1 if not, 2 if there is no answer: no cluster, no such subscription, no usable file.
+    Exit code 0 if it matches, 1 if not, and 2 if the cluster, the subscription or the file is unavailable.
 
     \b
     echo '{"no2": 38.0}' | kittiwake why 'no2 > 40 and exists lat' -
@@ -94,7 +94,7 @@ def why(
 
 
 def read_publication(file: IO[bytes]) -> Publication:
-    """Return what the file holds: attributes, or an envelope around them. Raises NoAnswer."""
+    """Read a JSON object of attributes, or an envelope that contains them. Raises NoAnswer if it is invalid."""
     name = getattr(file, "name", "the publication")
     data = file.read(LINE_BYTES_MAX + 1)
     if len(data) > LINE_BYTES_MAX:
@@ -128,7 +128,7 @@ def _answer(subscription: str, publication: Publication, config_path: str | None
     try:
         attributes = msgspec.msgpack.decode(packer.pack(publication.attributes))
     except RejectedError as error:
-        # A matcher would refuse the reading for the same reason.
+        # A matcher would reject the reading for the same reason.
         rejected = {"code": "rejected", "detail": error.reason}
         return {"matches": False, "filter": subscription, "explanation": None, "delivery": rejected}
     if filter is not None:
@@ -150,14 +150,12 @@ def _answer(subscription: str, publication: Publication, config_path: str | None
 
 
 def describe(document: Document) -> str:
-    """Return the answer as text."""
+    """Format the result of `kittiwake why` as text."""
     lines = []
     if document["matches"] is not None:
         lines.append(f"matches:  {'yes' if document['matches'] else 'no'}")
     if "rule" in document:
-        lines.append(
-            f"rule:     {document['rule']} (what it tells depends on earlier readings: ask for CLIENT_ID/NUMBER)"
-        )
+        lines.append(f"rule:     {document['rule']} (its output depends on earlier readings: ask for CLIENT_ID/NUMBER)")
     delivery = document["delivery"]
     if delivery is not None:
         lines.append(f"delivery: {delivery['code']}: {delivery['detail']}")
@@ -207,5 +205,5 @@ def _describe_subscriber(subscriber: Document) -> list[str]:
         lines.append(f"context:  {', '.join(values)}")
     drops = [f"{count:,} by {reason}" for reason, count in subscription["dropped_lately"].items()]
     if drops:
-        lines.append(f"dropped of late: {', '.join(drops)}")
+        lines.append(f"dropped recently: {', '.join(drops)}")
     return lines

@@ -129,7 +129,7 @@ def test_the_command_shows_policies_side_by_side(folder: Path, tmp_path: Path) -
     assert done.exit_code == 0, done.output
     for text in ("as recorded", "balanced", "cost-first", "oscillations", "minutes missed: delay", "replica hours"):
         assert text in done.stdout
-    assert "judged by the objectives and prices of balanced" in done.stdout
+    assert "scored with the objectives and prices of balanced" in done.stdout
     assert "of the time predicted" in done.stdout
     assert "from a capacity model fitted to the recording, not from a cluster" in done.stdout
     assert plot.read_bytes().startswith(b"\x89PNG")

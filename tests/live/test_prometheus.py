@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import pytest
 import yaml
 
-from actors.commands.top import look
+from actors.commands.top import snapshot
 from actors.commands.top_view import screen
 from actors.launch import Broker, launch
 from bench.common.process import free_ports
@@ -102,7 +102,7 @@ async def shown(broker: Broker) -> None:
     """Wait until `kittiwake top` shows the traffic and all slices; while a matcher was dead nothing was delivered."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
-        seen = screen(await look(broker.admin), 120, 40)
+        seen = screen(await snapshot(broker.admin), 120, 40)
         serving = [line for line in seen if " serving " in line]
         if re.match(r"in [1-9][\d,.]*k?/s  out [1-9][\d,.]*k?/s  delay p50 \d", seen[1]) and len(serving) >= 7:
             return

@@ -54,5 +54,5 @@ async def test_a_cluster_that_was_killed_is_told_from_one_that_is_slow() -> None
         port = closed.getsockname()[1]
     with pytest.raises(KittiwakeError, match=r"the coordinator of 'lab' does not answer"):
         await admin_of(RunFile("lab", os.getpid(), "127.0.0.1", port, "00" * 32, [])).status()
-    with pytest.raises(KittiwakeError, match=r"cluster 'lab' does not run: process \d+, which kept it up, is gone"):
+    with pytest.raises(KittiwakeError, match=r"cluster 'lab' does not run: process \d+, which ran it, has exited"):
         await admin_of(RunFile("lab", os.getpid(), "127.0.0.1", port, "00" * 32, [], started=1)).status()

@@ -103,7 +103,7 @@ def test_it_plans_copies_for_the_rate_and_partitions_for_memory_and_changes() ->
 
 
 def test_what_is_missing_or_broken_is_named(tmp_path: Path) -> None:
-    assert "give --interest or --rate" in ran().output
+    assert "use --interest or --rate" in ran().output
     broken = tmp_path / "broken.json"
     broken.write_text('{"publications_per_second": 1}')
     done = ran("--interest", str(broken))

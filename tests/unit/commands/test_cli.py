@@ -791,7 +791,7 @@ def test_a_signal_ends_the_waiting_only(admin: FakeAdmin) -> None:
     result = kittiwake("replace", "matcher", "2")
     assert result.exit_code == 130
     assert admin.asked == [("scale", {"replace": [("matcher", 2)], "strategy": None, "wait": False}), ("wait", 3)]
-    assert result.stderr.splitlines()[-1] == "kittiwake: operation 3 goes on; see `kittiwake transitions`"
+    assert result.stderr.splitlines()[-1] == "kittiwake: operation 3 continues; see `kittiwake transitions`"
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ def test_copies_are_whole_and_what_is_there_stays(tmp_path):
     (tmp_path / "local.yaml").write_text("mine")
     done = run("copy", tmp_path)
     assert done.exit_code == 0
-    assert "1 that were there stay" in done.stderr
+    assert "1 existing files kept" in done.stderr
     assert (tmp_path / "local.yaml").read_text() == "mine"
     rules = yaml.safe_load((tmp_path / "prometheus.yml").read_text())["rule_files"]
     assert [path for pattern in rules for path in tmp_path.glob(pattern)]

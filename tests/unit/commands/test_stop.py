@@ -82,7 +82,7 @@ def test_it_ends_the_one_that_runs_and_waits_for_its_processes(start: Start, mem
     first, last = result.stderr.splitlines()
     assert first == f"kittiwake: ending cluster 'lab' (process {process.pid})"
     assert last.startswith("kittiwake: cluster 'lab' and its ")
-    assert last.endswith(f"; started again, it goes on from what is in {config.directory}")
+    assert last.endswith(f"; the next start resumes from {config.directory}")
     assert result.stdout == ""
 
 
@@ -128,7 +128,7 @@ def test_one_that_did_not_put_its_things_away_is_a_failure(start: Start) -> None
     start("lab", KILLED)
     result = stop()
     assert result.exit_code == 1
-    assert "ended before it had put everything away; `kittiwake up` goes on" in result.stderr
+    assert "did not shut down cleanly; `kittiwake up` resumes" in result.stderr
 
 
 def test_a_signal_ends_the_waiting_alone(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +142,7 @@ def test_a_signal_ends_the_waiting_alone(start: Start, monkeypatch: pytest.Monke
     monkeypatch.setattr(actors.commands.stop, "is_process", look)
     monkeypatch.setattr(actors.commands.stop, "_signal", lambda one: None)
     result = stop()
-    assert (result.exit_code, result.stderr) == (130, "kittiwake: cluster 'lab' goes on ending\n")
+    assert (result.exit_code, result.stderr) == (130, "kittiwake: cluster 'lab' is still stopping\n")
     assert process.poll() is None
 
 

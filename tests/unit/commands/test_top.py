@@ -22,7 +22,7 @@ from click.testing import CliRunner
 
 import actors.commands.asking
 from actors.cli import main
-from actors.commands.broker import what_there_is
+from actors.commands.broker import summarise
 from actors.commands.status import describe
 from actors.commands.top import GIVE_SCREEN, TAKE_SCREEN, Live
 from actors.commands.top_view import TopView, number, screen
@@ -153,7 +153,7 @@ def test_the_grid_is_shown_and_nothing_is_counted_twice() -> None:
     assert lines[4].endswith("░ 300 2,000")
     assert lines[6].startswith("matcher 1, partition 1 serving")
     assert lines[-1].endswith("matcher 6 -> 6 (6 x 1 -> 2 x 3)")
-    assert what_there_is(status) == "6 matchers (2 partitions x 3 copies)"
+    assert summarise(status) == "6 matchers (2 partitions x 3 copies)"
     assert "matchers in 2 partitions x 3 copies" in describe(status)
 
 

@@ -148,9 +148,7 @@ def test_it_says_that_it_goes_on_where_an_earlier_version_was(
     result = kittiwake("up")
     (config,) = launched.configs
     assert config.directory == tmp_path / "work" / "data"
-    assert result.stderr.startswith(
-        f"kittiwake: goes on with the data in {config.directory}, where an earlier version "
-    )
+    assert result.stderr.startswith(f"kittiwake: using the data in {config.directory}, where an earlier version ")
 
 
 def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> None:

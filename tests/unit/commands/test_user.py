@@ -34,7 +34,7 @@ def cluster(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[UserCluster
     """The same cluster, which runs, with three connection points."""
     cluster = UserCluster(3)
     monkeypatch.setattr(user_change, "admin_for", lambda _: cluster.admin)
-    monkeypatch.setattr(user_change, "LOOK_S", 0)
+    monkeypatch.setattr(user_change, "POLL_S", 0)
     return cluster
 
 
@@ -58,7 +58,7 @@ def test_the_first_user_comes_with_a_file_that_has_roles(path: Path) -> None:
     assert result.exit_code == 0
     (secret,) = result.stdout.splitlines()
     assert f"{path} is new, with the roles operator, publisher, subscriber" in result.stderr
-    assert f"written to {path}; it holds when the cluster starts" in result.stderr
+    assert f"written to {path}; it takes effect when the cluster starts" in result.stderr
     (stored,) = one(path, "anna").secrets
     assert parse_secret(stored).matches(secret)
     assert secret not in path.read_text()
@@ -150,7 +150,7 @@ def test_without_a_coordinator_the_change_is_written_and_not_in_force_yet(cluste
     cluster.away = True
     result = user("disable", "anna")
     assert result.exit_code == 1
-    assert "Error: not in force yet: no answer; `kittiwake up` hands it over" in result.stderr
+    assert "Error: not in force yet: no answer; `kittiwake up` will apply it" in result.stderr
     assert one(path, "anna").disabled
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from actors.commands.status import disk_line
-from actors.commands.top import look
+from actors.commands.top import snapshot
 from actors.runtime import shell
 from actors.storage import full_disk, session_store
 from actors.storage.database import StoreError
@@ -56,7 +56,7 @@ async def started(directory, **settings):
 
 
 async def shown(cluster):
-    return disk_line((await look(cluster.admin)).status)
+    return disk_line((await snapshot(cluster.admin)).status)
 
 
 @conversation

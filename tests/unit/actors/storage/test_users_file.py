@@ -99,7 +99,7 @@ async def test_the_coordinator_follows_the_file(path: Path) -> None:
 
     path.write_text("users: {")
     await until(lambda: len(said) == 2)
-    assert said[1].startswith(f"the users stay as they were: {path}:")
+    assert said[1].startswith(f"the users are unchanged: {path}:")
     await until(lambda: bool(cluster.failed))
     assert cluster.users == {"anna", "eva"}
     path.unlink()
