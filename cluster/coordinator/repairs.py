@@ -35,7 +35,7 @@ class Repairs:
             return
         partitions, copies = shared.memory.repair
         view = shared.in_force
-        if [len(view.copies[index].matchers) for index in view.serving] == [partitions] * copies:
+        if [len(matchers) for matchers in view.serving_matchers] == [partitions] * copies:
             shared.memory.repair = None
             shared.remember()
             self._pause_ms, self._next_try_ms = RETRY_MS, 0

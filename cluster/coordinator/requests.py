@@ -107,7 +107,7 @@ class OperatorRequests:
             hits_per_s += hits
             reported[peer.slot] = (record.measured.busiest, hits)
         view = self._shared.view
-        copies = [] if view is None else [view.copies[index].matchers for index in view.serving]
+        copies = [] if view is None else view.serving_matchers
         return busiest_document(ranked(reported, copies), hits_per_s, self._shared.sessions.names(), top, missing)
 
     def _unreachable(self, peer: Peer) -> str | None:

@@ -28,7 +28,7 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 def _serving_only(target: Target, view: View) -> Target:
     """Return the target with those matchers alone that are in serving copies of the view."""
-    grid = [view.copies[index].matchers for index in view.serving]
+    grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
 

@@ -157,11 +157,16 @@ class View:
                 chosen.append(index)
         return tuple(sorted(chosen))
 
+    @property
+    def serving_matchers(self) -> list[tuple[int, ...]]:
+        """For each serving copy, the slots of its matchers."""
+        return [self.copies[index].matchers for index in self.serving]
+
     @cached_property
     def partitions(self) -> tuple[tuple[int, ...], ...]:
         """For each partition, the slots of its matchers in the serving copies."""
-        slots = [slot for index in self.serving for slot in self.copies[index].matchers]
-        count = len(self.copies[self.serving[0]].matchers)
+        slots = [slot for matchers in self.serving_matchers for slot in matchers]
+        count = len(self.serving_matchers[0])
         return tuple(tuple(slot for slot in slots if self.partition_of(slot) == number) for number in range(count))
 
     def partition_of(self, matcher: int) -> int | None:
