@@ -17,6 +17,7 @@ _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop 
 EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
+    **dict.fromkeys(("cronsim", "pyroaring"), "broker"),
     "aiohttp": "web",
 }
 """The package extra to suggest for each optional module."""

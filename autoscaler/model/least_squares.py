@@ -19,8 +19,11 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
+
+import numpy as np
+from numpy.typing import NDArray
 
 RECENT = 200.0
 """Rows of one cell that count in full. With a row every two seconds these are the last seven minutes."""
@@ -36,8 +39,7 @@ MAX_CELLS = 64
 
 SLACK = 1e-9
 
-Vector = list[float]
-Matrix = list[list[float]]
+Floats = NDArray[np.float64]
 
 
 @dataclass
@@ -47,8 +49,8 @@ class Cell:
     rows: how many rows count. touched: how many rows of all cells had come when this cell got its last one.
     """
 
-    products: Matrix
-    targets: Vector
+    products: Floats
+    targets: Floats
     rows: float = 0.0
     touched: int = 0
 
@@ -66,8 +68,8 @@ class LeastSquares:
     floor: Sequence[float] = ()
     cells: dict[Hashable, Cell] = field(default_factory=dict)
     seen: int = 0
-    _solved: Vector | None = None
-    _inverted: Matrix | None = None
+    _solved: list[float] | None = None
+    _inverted: Floats | None = None
     _kept: tuple[int, ...] = ()
     _since: int = 0
 
@@ -87,17 +89,13 @@ class LeastSquares:
             if len(self.cells) >= MAX_CELLS:
                 lightest = min(self.cells, key=lambda key: self._weight(self.cells[key]) * self.cells[key].rows)
                 del self.cells[lightest]
-            held = self.cells[cell] = Cell([[0.0] * size for _ in range(size)], [0.0] * size)
+            held = self.cells[cell] = Cell(np.zeros((size, size)), np.zeros(size))
         keep = self._weight(held) if held.touched else 1.0
         if held.rows * keep + 1 > RECENT:
             keep *= (RECENT - 1) / (held.rows * keep)
-        scaled = [entry * value / noise for entry, value in zip(row, self.prior, strict=True)]
-        aim = target / noise
-        for i in range(size):
-            line = held.products[i]
-            for j in range(size):
-                line[j] = line[j] * keep + scaled[i] * scaled[j]
-            held.targets[i] = held.targets[i] * keep + scaled[i] * aim
+        scaled = np.multiply(row, self.prior) / noise
+        held.products = held.products * keep + scaled[:, None] * scaled
+        held.targets = held.targets * keep + scaled * (target / noise)
         held.rows = held.rows * keep + 1
         held.touched = self.seen
         self._since += 1
@@ -107,83 +105,49 @@ class LeastSquares:
     def _weight(self, cell: Cell) -> float:
         return math.pow(0.5, (self.seen - cell.touched) / HALF_LIFE)
 
-    def solve(self) -> Vector:
+    def solve(self) -> list[float]:
         """Return the coefficients, each at least its floor; the caller leaves the list as it is."""
         if self._solved is None:
             products, targets = self._sums()
             # As multiples above the floors none is below 0.
-            lifts = (sum(a * b for a, b in zip(line, self.floor, strict=True)) for line in products)
-            above, self._kept = _minimum(
-                products, [t - lift for t, lift in zip(targets, lifts, strict=True)], self._kept
-            )
-            self._solved = [
-                (least + more) * value for least, more, value in zip(self.floor, above, self.prior, strict=True)
-            ]
+            above, self._kept = _minimum(products, targets - products @ self.floor, self._kept)
+            self._solved = ((above + self.floor) * self.prior).tolist()
             self._since = 0
         return self._solved
 
     def deviation(self, row: Sequence[float]) -> float:
         """Return the standard deviation of the sum of row[i] * theta[i] that follows from noise and prior."""
         if self._inverted is None:
-            self._inverted = _inverse(self._sums()[0])
-        inverse = self._inverted
-        scaled = [entry * value for entry, value in zip(row, self.prior, strict=True)]
-        size = range(len(scaled))
-        return math.sqrt(max(0.0, sum(scaled[i] * inverse[i][j] * scaled[j] for i in size for j in size)))
+            self._inverted = np.linalg.inv(self._sums()[0])
+        scaled = np.multiply(row, self.prior)
+        return math.sqrt(max(0.0, scaled @ self._inverted @ scaled))
 
-    def _sums(self) -> tuple[Matrix, Vector]:
-        size = len(self.prior)
-        targets = [1.0 / spread**2 for spread in self.spread]
-        products = [[targets[i] if i == j else 0.0 for j in range(size)] for i in range(size)]
+    def _sums(self) -> tuple[Floats, Floats]:
+        targets = 1.0 / np.square(self.spread)
+        products = np.diag(targets)
         for cell in self.cells.values():
             weight = self._weight(cell)
-            for i in range(size):
-                targets[i] += weight * cell.targets[i]
-                for j in range(size):
-                    products[i][j] += weight * cell.products[i][j]
+            targets += weight * cell.targets
+            products += weight * cell.products
         return products, targets
 
 
-def _minimum(products: Matrix, targets: Vector, guess: tuple[int, ...]) -> tuple[Vector, tuple[int, ...]]:
-    """Minimise phi . products . phi / 2 - targets . phi under phi >= 0; return phi, and the places where it is not 0.
+def _minimum(products: Floats, targets: Floats, guess: tuple[int, ...]) -> tuple[Floats, tuple[int, ...]]:
+    """Minimise `phi @ products @ phi / 2 - targets @ phi` subject to phi >= 0; return phi and its non-zero indexes.
 
-    products: positive definite. guess: the places to be tried first.
+    Args:
+        products: A positive definite matrix.
+        guess: The non-zero indexes to try first.
     """
     size = len(targets)
-    every = [kept for count in range(size, -1, -1) for kept in itertools.combinations(range(size), count)]
-    for kept in (guess, *every):
-        part = _solve([[products[i][j] for j in kept] for i in kept], [targets[i] for i in kept])
-        if part and min(part) < 0:
-            continue
-        full = [0.0] * size
-        for position, value in zip(kept, part, strict=True):
-            full[position] = value
-        # The minimum is where raising none of those at 0 would help (Karush, Kuhn and Tucker); there is one only.
-        slopes = (sum(a * b for a, b in zip(products[i], full, strict=True)) - targets[i] for i in range(size))
-        if all(slope >= -SLACK for i, slope in enumerate(slopes) if i not in kept):
-            return full, kept
+    subsets = (kept for count in range(size, -1, -1) for kept in itertools.combinations(range(size), count))
+    for kept in itertools.chain([guess], subsets):
+        free = list(kept)
+        phi = np.zeros(size)
+        phi[free] = np.linalg.solve(products[free][:, free], targets[free])
+        slopes = products @ phi - targets
+        slopes[free] = 0.0
+        # The Karush-Kuhn-Tucker conditions: at the unique minimum, raising a zero entry does not lower the value.
+        if phi.min() >= 0 and slopes.min() >= -SLACK:
+            return phi, kept
     raise AssertionError("a positive definite form has a minimum")
-
-
-def _solve(products: Matrix, targets: Vector) -> Vector:
-    """Return the solution of a positive definite system, by elimination."""
-    return [line[0] for line in _eliminate(products, ([target] for target in targets))]
-
-
-def _inverse(products: Matrix) -> Matrix:
-    size = len(products)
-    return _eliminate(products, ([1.0 if i == j else 0.0 for j in range(size)] for i in range(size)))
-
-
-def _eliminate(products: Matrix, right: Iterable[Vector]) -> Matrix:
-    lines = [list(line) + list(end) for line, end in zip(products, right, strict=True)]
-    size = len(lines)
-    for i in range(size):
-        # Positive definite: the pivots on the diagonal are above 0, and no exchange of lines is needed.
-        pivot = lines[i][i]
-        lines[i] = [entry / pivot for entry in lines[i]]
-        for j in range(size):
-            factor = lines[j][i]
-            if j != i and factor:
-                lines[j] = [entry - factor * head for entry, head in zip(lines[j], lines[i], strict=True)]
-    return [line[size:] for line in lines]

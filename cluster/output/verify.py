@@ -17,7 +17,7 @@ import pyarrow as pa
 from cluster.output.disk import Disk
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.manifest import FOLDER, Segment, slot_folder, slot_named
-from cluster.output.numbers import Numbers
+from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
 from cluster.output.rows import int64s
 from cluster.output.segments import ROW_GROUP, by_day
@@ -137,7 +137,7 @@ class _Doubles:
     """Numbers, and how many of them came again."""
 
     def __init__(self) -> None:
-        self.numbers = Numbers()
+        self.numbers = NumberSet()
         self.count = 0
         self.first = -1
 

@@ -58,6 +58,15 @@ def test_the_clock_on_the_wall_of_a_timezone() -> None:
     assert twice == at("2026-10-25T00:30"), "the first of the two"
 
 
+def test_a_window_that_ends_or_begins_next_to_a_clock_change() -> None:
+    repeated = parse_cron("45 2 * * *").last(at("2026-10-25T01:10"), at("2026-10-25T00:00"), MADRID)
+    assert repeated == at("2026-10-25T00:45"), "at the second 02:10, the first 02:45 has passed"
+    skipped = parse_cron("10,30 2,3 * * *").last(at("2026-03-29T01:29"), at("2026-03-29T01:20"), MADRID)
+    assert skipped is None
+    skipped = parse_cron("0,30 2,3 * jul,mar *").last(at("2026-03-29T01:40"), at("2026-03-29T01:20"), MADRID)
+    assert skipped == at("2026-03-29T01:30")
+
+
 @pytest.mark.parametrize("seed", range(30))
 def test_it_agrees_with_looking_at_every_minute(seed: int) -> None:
     source = random.Random(seed)
@@ -104,18 +113,19 @@ def _fits(word: str, value: int, least: int) -> bool:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("0 7 * *", "4 fields, expected are 5: minute, hour, day of month, month, day of week"),
+        ("0 7 * *", "4 fields, expected 5: minute, hour, day of month, month, day of week"),
         ("0 0 7 * * 1", "6 fields"),
-        ("0 24 * * *", "hour: '24', allowed is 0 to 23"),
-        ("60 2 * * *", "minute: '60', allowed is 0 to 59"),
-        ("0 2 0 * *", "day of month: '0', allowed is 1 to 31"),
-        ("0 2 * foo *", "month: 'foo', allowed is 1 to 12 or jan to dec"),
-        ("0 2 * * 8", "day of week: '8', allowed is 0 to 7 or sun to sat"),
-        ("0 2 L * *", "day of month: 'l'"),
-        ("0 2 * * 5#3", "day of week: '5#3', allowed are"),
-        ("0 9-5 * * *", "hour: '9-5' ends before it begins"),
-        ("*/0 2 * * *", "a step is 1 or more"),
-        ("1,,2 2 * * *", "minute: ''"),
+        ("0 24 * * *", "invalid hour '24'; use * or 0 to 23"),
+        ("60 2 * * *", "invalid minute '60'; use * or 0 to 59"),
+        ("0 2 0 * *", "invalid day of month '0'; use * or 1 to 31"),
+        ("0 2 * foo *", "invalid month 'foo'; use * or 1 to 12 or jan to dec"),
+        ("0 2 * * 8", "invalid day of week '8'; use * or 0 to 7 or sun to sat"),
+        ("0 2 L * *", "invalid day of month 'L'"),
+        ("0 2 * * 5L", "invalid day of week '5L'"),
+        ("0 2 * * 5#3", "invalid day of week '5#3'"),
+        ("0 9-5 * * *", "invalid hour '9-5'; use * or 0 to 23, an ascending range"),
+        ("*/0 2 * * *", "invalid minute '*/0'"),
+        ("1,,2 2 * * *", "invalid minute '1,,2'"),
         ("@daily", "write five fields"),
         ("0 0 30 2 *", "no year has such a day"),
     ],

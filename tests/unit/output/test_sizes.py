@@ -21,7 +21,7 @@ from cluster.output import decoding
 from cluster.output.adopting import compact
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Change, Claim, Segment, read_newest
-from cluster.output.numbers import Numbers
+from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log, log_on
 from cluster.output.slot_log import SlotLog
 from cluster.output.slot_writer import SlotWriter
@@ -366,7 +366,7 @@ def test_numbers_are_those_of_a_plain_set(density: float) -> None:
     rng = random.Random(1)
     first, stop = 60_000, 260_000
     wanted = [number for number in range(first, stop) if rng.random() < density]
-    numbers, plain = Numbers(), set[int]()
+    numbers, plain = NumberSet(), set[int]()
     for begin in range(0, len(wanted), 50_000):
         part = [*wanted[begin : begin + 50_000], *rng.sample(wanted, 10)]
         rng.shuffle(part)
@@ -378,8 +378,15 @@ def test_numbers_are_those_of_a_plain_set(density: float) -> None:
         assert numbers.missing(low, high) == (len(missing), missing[0] if missing else high)
 
 
-def test_whole_blocks_of_numbers_take_no_room() -> None:
-    numbers = Numbers()
+def test_consecutive_numbers_are_compressed() -> None:
+    numbers = NumberSet()
     for begin in range(0, 1 << 20, 10_000):
         assert not len(numbers.add(np.arange(begin, begin + 10_000)))
-    assert sum(block is not None for block in numbers._blocks.values()) <= 1
+    assert len(numbers.bitmap.serialize()) < 1000
+
+
+def test_negative_and_large_numbers_are_found_as_duplicates() -> None:
+    numbers, values = NumberSet(), [-(1 << 63), -1, 0, 1 << 40, (1 << 63) - 1]
+    assert not len(numbers.add(np.array(values, np.int64)))
+    assert sorted(numbers.add(np.array(values, np.int64)).tolist()) == values
+    assert numbers.missing((1 << 40) - 1, (1 << 40) + 2) == (2, (1 << 40) - 1)
