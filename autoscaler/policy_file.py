@@ -5,8 +5,6 @@ All troubles with keys and values are told at once; contradictions (`policy_chec
 
 from __future__ import annotations
 
-import difflib
-import re
 from collections.abc import Iterator
 from pathlib import Path as FilePath
 from typing import Any, NamedTuple, get_type_hints
@@ -18,6 +16,7 @@ from autoscaler.model.costs import Interest, read_interest
 from autoscaler.policy import CapacityPolicy, ScalingPolicy
 from autoscaler.policy_check import contradictions
 from cluster.config import Config
+from cluster.config.documents import describe, key_of, no_such_key, problem_at
 from cluster.errors import ConfigError
 from cluster.yaml_lines import CLOCK, DURATION, Lines, Path
 
@@ -34,7 +33,7 @@ ELSEWHERE = {
     "node_hour": "replica_hour; replicas are what a policy counts",
 }
 """What people may look for here, and where it is."""
-OF_A_CLUSTER = {key for key in Config.__struct_fields__ if key not in ScalingPolicy.__struct_fields__}
+CLUSTER_KEYS = {key for key in Config.__struct_fields__ if key not in ScalingPolicy.__struct_fields__}
 """Keys that show a file to be a cluster's configuration."""
 
 
@@ -49,12 +48,11 @@ class Problem(NamedTuple):
 class PolicyFileError(ConfigError):
     """A policy that is not to be used. problems: all that was found, in order of lines."""
 
-    def __init__(self, source: str, problems: list[Problem]) -> None:
-        self.source = source
-        self.problems = sorted(problems)
-        super().__init__(
-            "\n".join(f"{source}:{line}: {key + ': ' if key else ''}{text}" for line, key, text in self.problems)
-        )
+    def __init__(self, document: Lines, found: list[tuple[Path, str]]) -> None:
+        found = sorted(found, key=lambda one: (document.line(one[0]), key_of(one[0]), one[1]))
+        self.source = document.source
+        self.problems = [Problem(document.line(path), key_of(path), text) for path, text in found]
+        super().__init__("\n".join(problem_at(document.source, document, path, text) for path, text in found))
 
 
 def load_policy(path: str | FilePath) -> ScalingPolicy:
@@ -85,16 +83,18 @@ def policy_of(text: bytes, source: str = "the policy", folder: FilePath = FilePa
     """
     document = Lines(text, source)
     if isinstance(document.value, dict) and "apiVersion" not in document.value:
-        others = [key for key in document.value if key in OF_A_CLUSTER]
+        others = [key for key in document.value if key in CLUSTER_KEYS]
         if others:
-            _fail(document, [((others[0],), "this is the configuration of a cluster, not a scaling policy")])
-    misfits = list(_misfits(document, document.value, inspect.type_info(ScalingPolicy), ()))
-    if misfits:
-        _fail(document, misfits)
+            raise PolicyFileError(
+                document, [((others[0],), "this is the configuration of a cluster, not a scaling policy")]
+            )
+    type_errors = list(_type_errors(document, document.value, inspect.type_info(ScalingPolicy), ()))
+    if type_errors:
+        raise PolicyFileError(document, type_errors)
     try:
         policy = document.convert(document.value, ScalingPolicy)
     except msgspec.ValidationError as error:
-        _fail(document, [_explained(error)])
+        raise PolicyFileError(document, [describe(error, ScalingPolicy)]) from error
     found = list(contradictions(policy))
     interest = policy.capacity.interest
     try:
@@ -105,7 +105,7 @@ def policy_of(text: bytes, source: str = "the policy", folder: FilePath = FilePa
     except ConfigError as error:
         found.append((("capacity", "interest"), str(error)))
     if found:
-        _fail(document, found)
+        raise PolicyFileError(document, found)
     return msgspec.structs.replace(policy, capacity=CapacityPolicy(interest))
 
 
@@ -121,17 +121,7 @@ def json_schema() -> dict[str, Any]:
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", "title": "Kittiwake scaling policy", **schema}
 
 
-def _fail(document: Lines, found: list[tuple[Path, str]]) -> None:
-    problems = [Problem(document.line(path), _key(path), text) for path, text in found]
-    raise PolicyFileError(document.source, problems)
-
-
-def _key(path: Path) -> str:
-    text = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path)
-    return text.removeprefix(".")
-
-
-def _misfits(
+def _type_errors(
     document: Lines, value: Any, kind: inspect.Type, path: Path, hint: Any = None
 ) -> Iterator[tuple[Path, str]]:
     """Find keys and types of triggers that are not known, keys that are missing, and values that do not fit.
@@ -142,18 +132,19 @@ def _misfits(
         try:
             document.convert(value, hint, path)
         except msgspec.ValidationError as error:
-            yield _explained(error, path)
+            below, text = describe(error, hint)
+            yield (*path, *below), text
         return
     if isinstance(kind, inspect.VarTupleType) and isinstance(value, list):
         for place, one in enumerate(value):
-            yield from _misfits(document, one, kind.item_type, (*path, place))
+            yield from _type_errors(document, one, kind.item_type, (*path, place))
     if not isinstance(value, dict):
         return
     structs = [one for one in getattr(kind, "types", (kind,)) if isinstance(one, inspect.StructType)]
     if structs and structs[0].tag_field is not None:
         tag = structs[0].tag_field
         names = {str(one.tag): one for one in structs}
-        if value.get(tag) not in names:
+        if str(value.get(tag)) not in names:
             what = f"{value[tag]!r}" if tag in value else "missing"
             yield (*path, tag), f"{what}; allowed are {', '.join(sorted(names))}"
             return
@@ -164,18 +155,10 @@ def _misfits(
         allowed = sorted({*fields, *([struct.tag_field] if struct.tag_field else [])})
         for key, one in value.items():
             if key in fields:
-                yield from _misfits(document, one, fields[key], (*path, key), hints[key])
+                yield from _type_errors(document, one, fields[key], (*path, key), hints[key])
             elif key != struct.tag_field:
-                near = difflib.get_close_matches(key, allowed, 1)
-                hint = ELSEWHERE.get(key) or (near[0] if near else None)
-                more = (
-                    ""
-                    if hint is None
-                    else f" (did you mean {hint}?)"
-                    if near and key not in ELSEWHERE
-                    else f": see {hint}"
-                )
-                yield (*path, key), f"no such key{more}; allowed are {', '.join(allowed)}"
+                text = f"no such key: see {ELSEWHERE[key]}" if key in ELSEWHERE else no_such_key(key, allowed)
+                yield (*path, key), f"{text}; allowed are {', '.join(allowed)}"
         for field in struct.fields:
             if field.required and field.encode_name not in value:
                 yield path, f"{field.encode_name} is missing"
@@ -186,33 +169,3 @@ def _has_keys(kind: inspect.Type) -> bool:
     if isinstance(kind, inspect.VarTupleType):
         return _has_keys(kind.item_type)
     return any(isinstance(one, inspect.StructType) for one in getattr(kind, "types", (kind,)))
-
-
-def _explained(error: msgspec.ValidationError, within: Path = ()) -> tuple[Path, str]:
-    """Turn `Invalid enum value 'foo' - at `$.mode`` into the path, and a text that says what is allowed.
-
-    within: the path of the value that was looked at.
-    """
-    text, _, place = str(error).partition(" - at `")
-    path: Path = within + tuple(
-        int(part[1:-1]) if part.startswith("[") else part.removeprefix(".")
-        for part in re.findall(r"\.\w+|\[\d+\]", place.rstrip("`").removeprefix("$"))
-    )
-    allowed = _literals(inspect.type_info(ScalingPolicy), path)
-    return path, f"{text}; allowed are {', '.join(map(str, allowed))}" if allowed else text
-
-
-def _literals(kind: inspect.Type, path: Path) -> list[object]:
-    """Return the words that are allowed there, if it is words."""
-    kinds: list[inspect.Type] = [kind]
-    for part in path:
-        following: list[inspect.Type] = []
-        for one in (inner for outer in kinds for inner in getattr(outer, "types", (outer,))):
-            if isinstance(one, inspect.StructType):
-                following += [field.type for field in one.fields if field.encode_name == part]
-            elif isinstance(one, inspect.VarTupleType):
-                following.append(one.item_type)
-        kinds = following
-    flat = [inner for outer in kinds for inner in getattr(outer, "types", (outer,))]
-    words = [value for one in flat if isinstance(one, inspect.LiteralType) for value in one.values]
-    return sorted(set(words), key=str)

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import difflib
 import re
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from cluster.config.sections import (
-    Settings,
-)
 from cluster.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -37,7 +35,8 @@ def settings_from(document: Any, kind: type[T], source: str, lines: Lines | None
     try:
         return msgspec.convert(document, kind) if lines is None else lines.convert(document, kind, within)
     except msgspec.ValidationError as error:
-        raise ConfigError(_readable(error, kind, source, lines, within)) from error
+        path, text = describe(error, kind)
+        raise ConfigError(problem_at(source, lines, (*within, *path), text)) from error
 
 
 def read_yaml(path: str | Path) -> Any:
@@ -56,30 +55,46 @@ def read_lines(path: str | Path) -> Lines:
     return Lines(text, str(path), CONFIG_BYTES)
 
 
-def _readable(error: msgspec.ValidationError, kind: type, source: str, lines: Lines | None, within: Places) -> str:
-    """Reformat a msgspec validation error as `file:line: key: problem`, suggesting a fix for a misspelt key."""
+def describe(error: msgspec.ValidationError, kind: Any) -> tuple[Places, str]:
+    """Return the path of the value that failed to convert to `kind`, and a message that suggests valid input."""
     text, _, place = str(error).partition(" - at `")
-    key = place.rstrip("`").removeprefix("$").lstrip(".")
-    unknown = re.fullmatch(r"Object contains unknown field `(.*)`", text)
-    if unknown is not None:
-        wrong = unknown[1]
-        near = difflib.get_close_matches(wrong, _keys(kind, path_of(key)), 1)
-        key = f"{key}.{wrong}".removeprefix(".")
-        text = "no such key" + (f" (did you mean {near[0]}?)" if near else "")
-    path = (*within, *path_of(key))
-    key = ".".join(filter(None, (*map(str, within), key)))
-    return f"{place_of(source, lines, path)}{key + ': ' if key else ''}{text}"
+    path = path_of(place.rstrip("`").removeprefix("$"))
+    types = _types_at(kind, path)
+    if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", text):
+        keys = [field.encode_name for one in types for field in getattr(one, "fields", ())]
+        return (*path, unknown[1]), no_such_key(unknown[1], keys)
+    literals = sorted({str(value) for one in types for value in getattr(one, "values", ())})
+    return path, f"{text}; allowed are {', '.join(literals)}" if literals else text
 
 
-def _keys(kind: type, path: Places) -> tuple[str, ...]:
-    """Return the keys allowed in the section at `path`, or () if the path leads into a list."""
+def no_such_key(key: str, allowed: Iterable[str]) -> str:
+    """Return the message for an unknown key, suggesting the most similar allowed key."""
+    near = difflib.get_close_matches(key, allowed, 1)
+    return f"no such key (did you mean {near[0]}?)" if near else "no such key"
+
+
+def _types_at(kind: Any, path: Places) -> list[Any]:
+    """Return msgspec's descriptions of the types that `kind` allows at a path."""
+    from msgspec import inspect  # only needed for errors, and slow to import
+
+    def alternatives(types: Iterable[Any]) -> list[Any]:
+        return [inner for outer in types for inner in getattr(outer, "types", (outer,))]
+
+    types = alternatives([inspect.type_info(kind)])
     for part in path:
-        hint = get_type_hints(kind).get(str(part)) if issubclass(kind, Settings) else None
-        below = [one for one in (hint, *get_args(hint)) if isinstance(one, type) and issubclass(one, Settings)]
-        if not below:
-            return ()
-        kind = below[0]
-    return kind.__struct_fields__ if issubclass(kind, Settings) else ()
+        fields = [field.type for one in types for field in getattr(one, "fields", ()) if field.encode_name == part]
+        types = alternatives([*fields, *(one.item_type for one in types if hasattr(one, "item_type"))])
+    return types
+
+
+def key_of(path: Places) -> str:
+    """Return ("limits", 3, "name") as `limits[3].name`."""
+    return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
+
+
+def problem_at(source: str, lines: Lines | None, path: Places, text: str) -> str:
+    """Return an error message in the form `file:line: key: text`."""
+    return f"{place_of(source, lines, path)}{key_of(path) + ': ' if path else ''}{text}"
 
 
 def path_of(key: str) -> Places:
