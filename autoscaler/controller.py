@@ -197,15 +197,15 @@ class Controller:
         if self._requested is not None:
             entry.outcome, entry.reason = "waiting", "the previous request has not ended yet"
             return []
-        failed = self._failure
-        if failed is not None and failed.sizes == decision.targets and now_s < failed.until_s:
+        request, failed = _request_of(decision), self._failure
+        if failed is not None and failed.sizes == request.shape and now_s < failed.until_s:
             entry.outcome = "waiting"
             times = "once" if failed.count == 1 else f"{failed.count} times in a row"
             entry.reason = f"failed {times}, next attempt in {failed.until_s - now_s:.0f} s: {failed.reason}"
             return []
         entry.outcome = "requested"
         self._requested, self._asked_s = entry, now_s
-        return [ResizeRequest(dict(decision.targets), decision.strategy, decision.grid)]
+        return [request]
 
     # What came of a request -----------------------------------------------------------------------------------------
 
@@ -232,7 +232,7 @@ class Controller:
         if entry is None or self._now_s is None:
             return
         entry.outcome, entry.reason = outcome, reason
-        targets = entry.decision.targets
+        targets = _request_of(entry.decision).shape
         count = self._failure.count + 1 if self._failure is not None and self._failure.sizes == targets else 1
         pause_s = min(PAUSE_S * 2 ** (count - 1), PAUSE_S_MAX)
         self._failure = Failure(dict(targets), reason, self._now_s + pause_s, count)
@@ -276,6 +276,10 @@ class Controller:
         entry = Entry(decision=decision, since_s=decision.at_s)
         self._entries.append(entry)
         return entry
+
+
+def _request_of(decision: Decision) -> ResizeRequest:
+    return ResizeRequest(dict(decision.targets), decision.strategy, decision.grid)
 
 
 def _same(one: Decision, other: Decision) -> bool:

@@ -244,6 +244,11 @@ class LayerPolicy(Settings, frozen=True):
     tolerance: Tolerance = Tolerance()
     behavior: Behavior = Behavior()
 
+    @property
+    def min_size(self) -> int:
+        """The smallest number of processes that the policy allows."""
+        return self.min_replicas
+
 
 class MatcherPolicy(LayerPolicy, frozen=True):
     """How the matchers scale. Replicas are processes: partitions times copies.
@@ -256,6 +261,10 @@ class MatcherPolicy(LayerPolicy, frozen=True):
     min_partitions: Replicas = 1
     min_copies: Replicas = 1
     max_copies: Replicas = 2047
+
+    @property
+    def min_size(self) -> int:
+        return max(self.min_replicas, self.min_partitions * self.min_copies)
 
     @property
     def bounds(self) -> Bounds:

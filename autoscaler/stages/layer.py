@@ -9,7 +9,6 @@ from autoscaler.grid import HAIR, Ladder
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
-    MatcherPolicy,
     MemoryUse,
     Ratio,
     ScalingPolicy,
@@ -42,9 +41,7 @@ class LayerMachine:
         self._delay = Delay(policy)
         self._rates = Rates(policy)
         self._misses = 0
-        self._least = policy.min_replicas
-        if isinstance(policy, MatcherPolicy):
-            self._least = max(self._least, policy.min_partitions * policy.min_copies)
+        self._least = policy.min_size
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
         """The size that the last decision would have had without windows, delays and rates."""

@@ -288,3 +288,14 @@ def test_explain_shows_as_many_as_are_asked_for(count: int) -> None:
     for at in range(4):
         one.tick(at, [CALM, seen({"matcher": 3}, busy={"matcher": 0.5})][at % 2])
     assert len(document(one, count)["decisions"]) == count
+
+
+def test_another_grid_of_the_same_size_may_be_tried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    deciding = decider(policy())
+    one = Controller(deciding)
+    assert one.tick(0, BUSY) == [ResizeRequest({"matcher": 4}, grid=Grid(1, 4))]
+    one.refused("the coordinator stops")
+    layers = tuple(msgspec.structs.replace(each, target_grid=Grid(2, 2)) for each in one.last.layers)
+    other = msgspec.structs.replace(one.last, layers=layers)
+    monkeypatch.setattr(deciding, "decide", lambda *_: other)
+    assert one.tick(1, BUSY) == [ResizeRequest({"matcher": 4}, grid=Grid(2, 2))]

@@ -198,7 +198,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "cost: {budget_per_hour: 0.1, replica_hour: {matcher: 0.2}}",
             4,
             "cost.budget_per_hour",
-            "0.1; the layers' min_replicas alone cost 0.2",
+            "0.1; the layers' minimum sizes alone cost 0.2",
         ),
         (
             "method: linear,",
@@ -366,3 +366,15 @@ def test_a_policy_means_what_a_person_reads() -> None:
     assert policy.metadata.name == "012"
     assert policy.layers.matcher.max_replicas == 10
     assert policy.layers.matcher.triggers[0].split_above_ms == 90_000
+
+
+def test_the_budget_must_cover_the_smallest_grid() -> None:
+    text = changed("min_replicas: 1", "min_partitions: 2\n    min_copies: 2")
+    ((_, key, message),) = problems(text + "cost: {budget_per_hour: 3, replica_hour: {matcher: 1}}")
+    assert (key, message) == ("cost.budget_per_hour", "3; the layers' minimum sizes alone cost 4")
+
+
+def test_a_trigger_type_that_is_not_text_is_reported() -> None:
+    ((line, key, message),) = problems(changed("type: slo", "type: [slo]"))
+    assert (line, key) == (15, "layers.matcher.triggers[1].type")
+    assert message.startswith("['slo']; allowed are connections, ")
