@@ -1,20 +1,19 @@
-"""Asks the coordinator for the sizes that the decider has decided on, one operation at a time.
+"""Turns the decider's decisions into resize requests for the coordinator, one at a time.
 
     planned     the sizes of the last decision that asked for a change
-    requested   the sizes that the coordinator was asked for, until that operation has ended
-    observed    the sizes that the cluster has, from the signals
+    requested   the sizes requested from the coordinator, until that operation ends
+    observed    the cluster's actual sizes
 
-Only one request is underway at a time, and the decider decides nothing while the sizes change. A request that fails
-(the coordinator refuses it, a process does not start, the view change is aborted) is repeated after 10 s; the pause
-doubles with each failure in a row, up to 10 minutes. Other sizes may be requested at once. When an operator changes the
-sizes with `kittiwake scale`, the next decision starts from those.
+The decider makes no decisions during a resize. A failed request is retried after 10 s, with exponential backoff up to
+10 minutes; a request for other sizes is sent at once. After a manual `kittiwake scale`, the next decision starts from
+the new sizes.
 
-Time: how much has passed is the sum of the intervals' lengths, which nobody can set. The time of day, which a time
-server may change, is used only for the schedule, the excluded periods and what people read.
+Elapsed time is the sum of the interval lengths, so clock adjustments do not affect it. Wall-clock time is used only for
+the schedule, the excluded periods and display.
 
-Restart: `memory()` returns what the coordinator has to store: mode, pause, and which layers' growth was ineffective.
-The rest begins anew. A shrink then waits its whole window again, and sizes go by the target's ratio until the capacity
-model has learned enough.
+`memory()` returns the state to persist across restarts: the mode, the pause flag and the growth blocks. After a
+restart, a scale-in waits its full window again, and sizes are proportional to utilisation until the capacity model has
+enough data.
 """
 
 from __future__ import annotations
@@ -33,36 +32,35 @@ from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
 
 KEPT: Final = 500
-"""Decisions kept for `kittiwake autoscaler explain`; equal ones in a row count as one."""
+"""Maximum number of decisions kept for `kittiwake autoscaler explain`. Consecutive equal decisions count as one."""
 PAUSE_S: Final = 10.0
 PAUSE_S_MAX: Final = 600.0
 FORGOTTEN_S: Final = 600.0
-"""A request whose end is not reported within this time counts as failed."""
+"""A resize request fails if the coordinator does not report its completion within this time."""
 MODES: Final = ("auto", "advise", "manual")
 
 QUIET: Final = ("", "advised", "waiting")
-"""Outcomes of decisions that requested nothing."""
+"""Outcomes of decisions that did not lead to a resize request."""
 
 PLURALS: Final = {layer: f"{layer}s" for layer in LAYERS}
-"""The layers as the coordinator's `scale` names them."""
+"""Each layer's argument name in the coordinator's `scale` call."""
 
 
 class ResizeRequest(msgspec.Struct, frozen=True):
-    """Instruction: ask the coordinator for these sizes; a layer that is not named keeps its size.
+    """An idempotent instruction to ask the coordinator for new sizes. Layers that are not listed keep their size.
 
-    strategy: how the view changes; None for the coordinator's own.
-    grid:     the shape of the matchers in `sizes`; None for one copy of each.
-
-    Performing it twice is harmless. Call `accepted`, `refused` and `ended` with what became of it.
+    The shell reports the outcome through `Controller.accepted`, `refused` and `ended`.
     """
 
     sizes: dict[str, int]
     strategy: str | None = None
+    """The view change strategy, or None for the coordinator's default."""
     grid: Grid | None = None
+    """The matchers' partitions and copies, or None for one copy per partition."""
 
     @property
     def shape(self) -> dict[str, int]:
-        """The sizes, with the number of partitions if the matchers change."""
+        """The requested sizes, plus the partition count if the matcher layer changes."""
         return self.sizes | self._grid.sizes if MATCHER in self.sizes else self.sizes
 
     @property
@@ -71,7 +69,7 @@ class ResizeRequest(msgspec.Struct, frozen=True):
 
     @property
     def arguments(self) -> dict[str, Any]:
-        """The arguments of the coordinator's `scale`."""
+        """The request as keyword arguments for the coordinator's `scale` call."""
         sizes: dict[str, Any] = {PLURALS[layer]: size for layer, size in self.sizes.items()}
         if MATCHER in self.sizes:
             sizes |= {"matchers": self._grid.partitions, "matcher_copies": self._grid.copies}
@@ -79,50 +77,44 @@ class ResizeRequest(msgspec.Struct, frozen=True):
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """What outlives the coordinator's process.
-
-    mode, paused: set by an operator; None where the policy's own count.
-    blocks:       layers whose growth was ineffective.
-    """
+    """The autoscaler state that is persisted across coordinator restarts."""
 
     mode: str | None = None
+    """The operator's override of the policy's mode, or None."""
     paused: bool | None = None
+    """The operator's override of the policy's `paused` flag, or None."""
     blocks: dict[str, Block] = {}
+    """The layers whose last scale-out was ineffective."""
 
 
 class Entry(msgspec.Struct, kw_only=True):
-    """A decision and what became of it.
-
-    outcome: empty if it asked for no change; else `advised`, `waiting`, `requested`, `running`, `done`, `merged`,
-             `refused` or `aborted`.
-    reason:  why it waits, was refused or was aborted.
-    repeats: how many equal decisions in a row this entry stands for; `decision` is the newest, since_s the time of the
-             first.
-    """
+    """A scaling decision and its outcome, as shown by `kittiwake autoscaler explain`."""
 
     decision: Decision
     since_s: float
+    """Unix time of the first of the `repeats` decisions."""
     outcome: str = ""
+    """`advised`, `waiting`, `requested`, `running`, `done`, `merged`, `refused`, `aborted`, or empty for no change."""
     reason: str = ""
+    """Why the request is waiting, or was refused or aborted."""
     operation: int | None = None
     repeats: int = 1
+    """Number of consecutive equal decisions that this entry represents. `decision` is the latest."""
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """The last request that failed.
-
-    until_s: when it may be repeated.
-    count:   how many requests for these sizes have failed in a row.
-    """
+    """The last failed resize request and its backoff."""
 
     sizes: dict[str, int]
     reason: str
     until_s: float
+    """The earliest time for a retry."""
     count: int
+    """Number of consecutive failures for these sizes."""
 
 
 class Controller:
-    """The machine. Call `tick` once an interval and perform the requests that it returns."""
+    """The autoscaler's state machine. Call `tick` once per metrics interval, and perform the returned requests."""
 
     def __init__(self, decider: Decider, memory: Memory | None = None) -> None:
         self._decider = decider
@@ -132,9 +124,9 @@ class Controller:
         decider.effectiveness.blocks.update(memory.blocks)
         self._apply()
         self._now_s: float | None = None
-        """Time that only passes: unix seconds at the first interval plus the lengths of all later ones."""
+        """Monotonic time: the Unix time of the first interval plus the lengths of all later intervals."""
         self._since_s = 0.0
-        """When the newest entry's first decision was made, by `_now_s`."""
+        """Monotonic time of the first decision in the latest entry."""
         self._entries: deque[Entry] = deque(maxlen=KEPT)
         self._requested: Entry | None = None
         self._asked_s = 0.0
@@ -144,40 +136,34 @@ class Controller:
 
     @property
     def requested(self) -> dict[str, int]:
-        """The sizes of the request that is underway; empty if there is none."""
+        """The sizes of the resize request in flight, or an empty dict."""
         return {} if self._requested is None else dict(self._requested.decision.targets)
 
     @property
     def policy_name(self) -> str:
-        """The policy's metadata.name."""
         return self._decider.policy.metadata.name
 
     @property
     def mode(self) -> str:
-        """The mode in force."""
+        """The effective mode: the operator's override, or else the policy's."""
         return self._decider.mode
 
     @property
     def paused(self) -> bool:
-        """Whether everything is frozen."""
+        """Whether autoscaling is paused."""
         return self._decider.paused
 
     @property
     def last(self) -> Decision | None:
-        """The newest decision."""
+        """The most recent decision, if any."""
         return self._entries[-1].decision if self._entries else None
 
     def memory(self) -> Memory:
-        """Return what has to be stored whenever it has changed."""
+        """Return the state to persist. The caller saves it whenever it changes."""
         return Memory(self._mode, self._paused, dict(self._decider.effectiveness.blocks))
 
-    # Time --------------------------------------------------------------------------------------------------------
-
     def tick(self, now_s: float, signals: Signals) -> list[ResizeRequest]:
-        """Take in the signals of one metrics interval; return at most one request.
-
-        now_s: the time of day, unix seconds.
-        """
+        """Process one metrics interval at Unix time `now_s`, and return at most one resize request."""
         clock_s = now_s
         now_s = self._now_s = clock_s if self._now_s is None else self._now_s + signals.interval_s
         self.observed = dict(signals.sizes)
@@ -207,20 +193,20 @@ class Controller:
         self._requested, self._asked_s = entry, now_s
         return [request]
 
-    # What came of a request -----------------------------------------------------------------------------------------
+    # Request outcomes
 
     def accepted(self, operation: int) -> None:
-        """The coordinator has begun the operation of this number."""
+        """Record that the coordinator started the resize, under this operation number."""
         if self._requested is not None:
             self._requested.operation = operation
             self._requested.outcome = "running"
 
     def refused(self, reason: str) -> None:
-        """The coordinator has refused the request, or could not be asked."""
+        """Record that the coordinator refused the resize request or was unreachable."""
         self._failed("refused", reason)
 
     def ended(self, state: str, reason: str | None = None) -> None:
-        """The operation has ended: `done`, `merged` (into a later one) or `aborted`, as the coordinator calls it."""
+        """Record the resize operation's final state: `done`, `merged` (into a later operation) or `aborted`."""
         if state == "aborted":
             self._failed("aborted", reason or "no reason was given")
         elif self._requested is not None:
@@ -237,21 +223,21 @@ class Controller:
         pause_s = min(PAUSE_S * 2 ** (count - 1), PAUSE_S_MAX)
         self._failure = Failure(dict(targets), reason, self._now_s + pause_s, count)
 
-    # Operators ---------------------------------------------------------------------------------------------------
+    # Operator commands
 
     def set_mode(self, mode: str) -> None:
-        """Change the mode until it is changed again, restarts included."""
+        """Override the policy's mode. The override survives restarts."""
         assert mode in MODES, f"mode {mode!r}"
         self._mode = mode
         self._apply()
 
     def pause(self) -> None:
-        """Freeze everything until `resume`, restarts included."""
+        """Pause autoscaling until `resume` is called. The pause survives restarts."""
         self._paused = True
         self._apply()
 
     def resume(self) -> None:
-        """End a pause, the policy's own as well."""
+        """Resume autoscaling, even if the policy file sets `paused`."""
         self._paused = False
         self._apply()
 
@@ -261,7 +247,7 @@ class Controller:
         self._decider.paused = policy.paused if self._paused is None else self._paused
 
     def entries(self, count: int) -> list[Entry]:
-        """Return the last `count` decisions with what became of them, oldest first."""
+        """Return the last `count` decisions with their outcomes, oldest first."""
         return list(self._entries)[-count:] if count > 0 else []
 
     def _note(self, now_s: float, decision: Decision) -> Entry:
@@ -270,7 +256,7 @@ class Controller:
         if last is not None and quiet and _same(last.decision, decision):
             last.decision, last.outcome, last.reason = decision, "", ""
             last.repeats += 1
-            last.since_s = decision.at_s - (now_s - self._since_s)  # the same moment, also if the clock was set
+            last.since_s = decision.at_s - (now_s - self._since_s)  # stays correct after a clock adjustment
             return last
         self._since_s = now_s
         entry = Entry(decision=decision, since_s=decision.at_s)
@@ -283,7 +269,7 @@ def _request_of(decision: Decision) -> ResizeRequest:
 
 
 def _same(one: Decision, other: Decision) -> bool:
-    """Tell whether two decisions have the same result for the same reasons; figures may differ."""
+    """Return whether two decisions have the same result and reasons, ignoring the measured values."""
     return list(_gist(one)) == list(_gist(other))
 
 

@@ -1,31 +1,27 @@
-"""Evaluates a policy in a fixed order of stages, which `kittiwake autoscaler explain` shows.
+"""Evaluates a scaling policy in a fixed order of stages, which `kittiwake autoscaler explain` shows.
 
-    collect        the signals of each metrics interval; nothing is decided during a transition and the warm-up after it
-    aggregate      over the look-back period (`history.py`), the delays over their burn windows (`burn.py`)
-    triggers       each proposes a size, the largest counts. A layer with missing signals never shrinks, and after
-                   failure_threshold evaluations it grows to its fallback
-    forecast       may only raise the size
-    gates          may only lower growth: ineffective growth, full cores, efficiency, marginal speed-up, budget, price.
-                   Those of cost do not go below what an SLO trigger asks (unless on_conflict is cost). The gate
-                   catch_up may only delay a shrink
-    tolerance      a small difference is ignored
-    factor         only a share of the difference is done at once
-    stabilisation  growth takes the smallest size of its window, a shrink the largest of its own. The window of
-                   shrinking becomes longer for peaks that recur, and begins anew when the load rises
-    delay          the size must have had to change in the same direction for so long
-    rate           limits the change within a period
-    together       a layer that another layer's growth makes too small grows with it, without a delay; one that another
-                   layer still needs shrinks only with that one
-    limits         min_replicas to max_replicas
-    grid           matchers may take another shape while their number stays (`partitioning.py`)
-    transition     all layers at once, as many slices as there is room for; not in an excluded period
+    collect        store each interval's signals; decide nothing during a transition and its warm-up
+    aggregate      average over the look-back period (`inputs/history.py`) and the burn windows (`inputs/burn.py`)
+    triggers       each proposes a size, and the largest wins. A layer with missing signals never shrinks, and grows
+                   to its fallback size after failure_threshold evaluations
+    forecast       can only raise the size
+    gates          limit growth by effectiveness, free cores, efficiency, marginal speed-up, budget and price. An SLO
+                   trigger overrides the cost gates unless on_conflict is `cost`. The catch_up gate delays shrinking
+    tolerance      ignore small differences
+    factor         apply only a fraction of the difference at once
+    stabilisation  grow to the minimum of the scale-up window, shrink to the maximum of the scale-down window
+    delay          require the same direction for a minimum time
+    rate           limit the change per period
+    together       grow at once if another layer's growth requires it; do not shrink before a dependent layer does
+    limits         clamp to min_replicas and max_replicas
+    grid           change the matchers' partitions and copies at the same size (`stages/partitioning.py`)
+    transition     resize all layers at once, within the free capacity and outside excluded periods
 
-Matchers are counted in processes, and each stage rounds to a number that makes an efficient grid (`grid.py`). They
-are decided first. Layers whose size depends on others, by a ratio or by the capacity model, are sized for what the
-others are going to have, so that one transition does all of it.
+Matchers are decided first. They are counted in processes, and each stage rounds to an efficient grid (`grid.py`).
+Dependent layers are sized for the other layers' new sizes, so that one transition suffices.
 
-Floors (ratio, memory, connections, schedule) do not come from load. So the gates of ineffective growth and efficiency,
-and the tolerance, do not apply to them.
+Minimum sizes from the ratio, memory and connections triggers and from the schedule do not depend on load. The
+effectiveness and efficiency gates and the tolerance do not apply to them.
 """
 
 from __future__ import annotations
@@ -55,15 +51,15 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
 HORIZON_S = 30.0
-"""How far ahead a forecast looks before the first transition was measured."""
+"""The forecast horizon until the duration of a transition has been measured."""
 BETWEEN = "between evaluations"
-"""`Decision.held` where the signals were only stored."""
+"""The value of `Decision.held` for intervals between two evaluations."""
 PLACEMENTS = 50
-"""The forecast's horizon comes from so many measured transitions."""
+"""Number of recent transition durations from which the forecast horizon is computed."""
 
 
 class Decider:
-    """See `decision.Decides`. mode, paused: from the policy; an operator may change them (`controller.py`)."""
+    """Computes layer sizes from signals and a policy. `Controller` may override `mode` and `paused`."""
 
     def __init__(self, policy: ScalingPolicy, capacity: Capacity, forecast: Forecast) -> None:
         self.policy = policy
@@ -96,16 +92,17 @@ class Decider:
         self._now_s = 0.0
         self._sizes: dict[str, int] = {}
         self._moving = False
-        self._settled_s: float | None = None  # when the last transition was over
+        self._settled_s: float | None = None  # when the last transition ended
         self._evaluated_s: float | None = None
         self._notes: list[str] = []
 
     def decide(self, now_s: float, signals: Signals, clock_s: float | None = None) -> Decision:
-        """See `decision.Decides`.
+        """Process one metrics interval and return a decision; see `decision.Decides`.
 
-        now_s:   for all windows, delays and periods; it never goes back.
-        clock_s: the time of day, unix seconds, which may be set at any moment: for the schedule, the excluded periods
-                 and the decision's own time. None: now_s.
+        Args:
+            now_s: Monotonic time, used for windows, delays and rate limits.
+            clock_s: Unix time, used for the schedule, excluded periods and the decision's timestamp. Defaults to
+                `now_s`.
         """
         self._now_s = now_s = max(now_s, self._now_s)
         clock_s = now_s if clock_s is None else clock_s
@@ -118,10 +115,8 @@ class Decider:
             return self._nothing(clock_s, signals, held)
         return self._evaluate(now_s, clock_s, signals)
 
-    # Collect -----------------------------------------------------------------------------------------------------
-
     def _collect(self, now_s: float, signals: Signals) -> str:
-        """Take in an interval; return why nothing is to be decided now, or an empty text."""
+        """Store an interval's signals. Return the reason to skip the evaluation, or an empty string."""
         if signals.placement_s is not None:
             self._placements.append(signals.placement_s)
         for watch in self._watches.values():
@@ -158,7 +153,7 @@ class Decider:
             watch.unsettled()
 
     def horizon_s(self) -> float:
-        """Return how far ahead the forecast looks."""
+        """Return the forecast horizon: the configured value, or the 95th percentile of transition durations."""
         horizon = self.policy.forecast.horizon
         if horizon != "auto":
             return float(horizon)
@@ -166,8 +161,6 @@ class Decider:
             return HORIZON_S
         ranked = sorted(self._placements)
         return ranked[min(len(ranked) - 1, math.ceil(0.95 * len(ranked)) - 1)]
-
-    # Evaluate ----------------------------------------------------------------------------------------------------
 
     def _evaluate(self, now_s: float, clock_s: float, signals: Signals) -> Decision:
         levels = {name: watch.level() for name, watch in self._watches.items()}
@@ -213,7 +206,7 @@ class Decider:
         )
 
     def _shaped(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:
-        """Return the matchers' decision with its grids."""
+        """Add the current and target grids to the matcher layer's decision."""
         assert self._reshaping is not None, "the policy names the matchers"
         grid, stage = self._reshaping.decide(now_s, scene, bounds, decision, self._layers[MATCHER].wanted)
         present = grid_of(scene.sizes)
@@ -231,8 +224,8 @@ class Decider:
         return signals.placeable if self.policy.guards.require_placeable else None
 
     def _ordered(self) -> list[str]:
-        """Return the layers in the order of deciding: matchers first, as other layers have work for each partition, and
-        a layer that a ratio refers to before the one with the ratio.
+        """Return the layers in evaluation order: matchers first, and each layer after those its ratio triggers refer
+        to.
         """
         ordered: list[str] = []
 
@@ -247,9 +240,9 @@ class Decider:
         return ordered
 
     def _matured(self, now_s: float) -> bool:
-        """Tell whether the last transition can be judged: a third of a look-back period after its warm-up.
+        """Return whether the last transition's effect can be measured: a third of a look-back period after warm-up.
 
-        A whole look-back period would be surer, but growth for load waits for the judgement.
+        A full period would be more accurate, but further growth has to wait for this measurement.
         """
         if self._settled_s is None:
             return False
@@ -258,7 +251,10 @@ class Decider:
     def _transition(
         self, clock_s: float, signals: Signals, scene: Scene, decisions: dict[str, LayerDecision]
     ) -> tuple[dict[str, int], str]:
-        """Return the targets of one transition, and why there is none. Growth for an SLO goes first, shrinking last."""
+        """Return the target sizes for one transition, and the reason if the transition is held back.
+
+        Growth for an SLO has the highest priority, and shrinking the lowest.
+        """
 
         def rank(layer: str) -> int:
             grows = decisions[layer].target > signals.sizes[layer]
@@ -282,7 +278,7 @@ class Decider:
         room, steps = self._room(signals), Ladder(signals.sizes[MATCHER])
         if MATCHER in wanted and (grid := decisions[MATCHER].target_grid) is not None:
             steps = steps_to(grid, scene)
-            if room is not None:  # for the processes that start in place of others
+            if room is not None:  # reserve capacity for the matchers that replace others
                 room -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
         budget = self.policy.guards.disruption_budget
         targets, cut = affordable(budget, room, signals.sizes, wanted, floors, steps.grids)
@@ -291,7 +287,7 @@ class Decider:
             grid = steps.grid(target) if layer == MATCHER and layer in targets else None
             decisions[layer] = _cut(decisions[layer], target, word, reason, grid)
         if MATCHER in wanted and decisions[MATCHER].changes:
-            targets[MATCHER] = decisions[MATCHER].target  # also where only the shape changes
+            targets[MATCHER] = decisions[MATCHER].target  # also if only the grid changes, not the size
         return targets, held
 
     def _estimated(self, decision: LayerDecision, scene: Scene) -> LayerDecision:
@@ -347,7 +343,7 @@ def _slo_asks(decision: LayerDecision) -> bool:
 
 
 def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
-    """Return the decision with a nearer target. grid: of that target; None for the present one."""
+    """Return the decision with its change reduced to `target`. `grid` defaults to the current grid."""
     stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
     grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"

@@ -12,38 +12,32 @@ from autoscaler.inputs.signals import Signals
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
-    """The size that one trigger proposes for a layer.
-
-    wanted:  slices before rounding up, None if the trigger's signals are missing; `wish` in JSON.
-    partial: some of its signals are missing. Then it may propose more slices, but never fewer than there are.
-    """
+    """The size that one trigger proposes for a layer."""
 
     trigger: str
     wanted: float | None = msgspec.field(name="wish")
+    """Number of slices before rounding up, or None if the trigger's signals are missing."""
     reason: str
     partial: bool = False
+    """Whether some signals are missing. If so, the layer may grow but not shrink."""
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
-    """What one stage of an evaluation did to the number of slices.
-
-    blocked: a stable word if this stage held a change back (`efficiency`, `budget`, `delay`, `placeable`, ...).
-    """
+    """The effect of one evaluation stage on a layer's slice count."""
 
     name: str
     before: float
     after: float
     reason: str
     blocked: str | None = None
+    """A stable reason code (`efficiency`, `budget`, `delay`, ...) if this stage held a change back."""
 
 
 class Estimate(msgspec.Struct, frozen=True, kw_only=True):
-    """What the capacity model says of a layer at its present size; None where it does not know yet.
-
-    rests_on: a sentence that tells how many observations this is based on; empty if the rate is not known.
-    """
+    """The capacity model's estimate for a layer at its current size. Unknown values are None."""
 
     rests_on: str = ""
+    """A sentence on the observations behind the estimate. Empty if the publication rate is unknown."""
     utilization: float | None = None
     capacity_per_s: float | None = None
     speedup: float | None = None
@@ -52,30 +46,27 @@ class Estimate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
-    """One layer: its size, its target, and how the target was found.
-
-    busy:    useful share of its busiest slice over the look-back period.
-    missing: triggers without signals.
-    why_not_more, why_not_less: sentences for people.
-    grid, target_grid: of matchers, the shapes of `size` and `target`; they may differ while the size stays.
-    """
+    """The decision for one layer: its current size, its target size, and the reasoning."""
 
     layer: str
     size: int
     target: int
     busy: float | None = None
+    """The busiest slice's busy fraction over the look-back period."""
     proposals: tuple[Proposal, ...] = ()
     stages: tuple[Stage, ...] = ()
     estimate: Estimate = Estimate()
     missing: tuple[str, ...] = ()
+    """Names of the triggers that had no signals."""
     why_not_more: str = ""
     why_not_less: str = ""
     grid: Grid | None = None
+    """For matchers, the current partitions and copies. `target_grid` may differ even if the size does not."""
     target_grid: Grid | None = None
 
     @property
     def changes(self) -> bool:
-        """Whether the layer is to have another size or shape."""
+        """Whether the decision changes the layer's size or grid."""
         return self.target != self.size or self.target_grid != self.grid
 
     @property
@@ -86,102 +77,93 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def why(self) -> str:
-        """The reason for the change."""
         shapes = [stage.reason for stage in self.stages if stage.name == "grid" and stage.blocked is None]
         return shapes[0] if shapes else self.why_not_less
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
-    """One evaluation.
-
-    at_s:     when, unix seconds.
-    targets:  the layers to change, with their new sizes; empty for no change. Matchers are counted in processes, and
-              are listed with their present number if only their `grid` changes.
-    held:     why nothing was evaluated or changed (`paused`, `transition`, `warm-up`, `excluded period`, ...), or
-              empty.
-    notes:    what earlier decisions turned out to bring, such as growth that was ineffective.
-    slo_left: per objective the share of its error budget that is left in its slow window; below 0 it is overspent.
-    slo_burn: per objective and window (`fast`, `slow`) how fast the budget burns.
-    slo_ms:   per objective its quantile over its window.
-    cost_per_hour: at the present sizes; target_cost_per_hour: at the decided ones.
-    """
+    """The result of one policy evaluation."""
 
     at_s: float
+    """Unix time of the evaluation."""
     epoch: int
     layers: tuple[LayerDecision, ...] = ()
     targets: dict[str, int] = {}
+    """The new size of each layer that changes. Matchers are also listed if only their grid changes."""
     strategy: str | None = None
     mode: str = "auto"
     held: str = ""
+    """Why nothing was evaluated or changed (`paused`, `transition`, `warm-up`, ...), or empty."""
     notes: tuple[str, ...] = ()
+    """Findings about earlier decisions, such as an ineffective scale-out."""
     rate: float | None = None
     forecast_rate: float | None = None
     slo_left: dict[str, float] = {}
+    """Per objective, the remaining fraction of the slow window's error budget; negative if overspent."""
     slo_burn: dict[str, dict[str, float]] = {}
+    """The error budget burn rate per objective and window (`fast`, `slow`)."""
     slo_ms: dict[str, float] = {}
+    """Per objective, the measured latency quantile."""
     cost_per_hour: float = 0.0
     target_cost_per_hour: float = 0.0
     currency: str = "EUR"
 
     @property
     def grid(self) -> Grid | None:
-        """The grid that the matchers are to get; None if they stay as they are."""
+        """The matchers' new grid, or None if the matcher layer does not change."""
         return next((one.target_grid for one in self.layers if one.target_grid and one.changes), None)
 
 
 class Decides(Protocol):
-    """What the live cluster, the simulation and the replay need of `Decider`."""
+    """The interface of `Decider` that the live cluster, the simulation and the replay use."""
 
     def decide(self, now_s: float, signals: Signals) -> Decision:
-        """Take in the signals of one metrics interval and decide; call it once each interval.
+        """Process one metrics interval and return a decision. `now_s` is monotonic time in seconds.
 
-        Between two evaluations (`evaluate_interval_s`) it only stores the signals and returns no targets. The caller
-        need not carry out the targets: the next decision starts from the sizes in the signals.
-
-        now_s: unix seconds that only pass, whatever happens to the clock; see `Controller`.
+        Between two evaluations (`evaluate_interval_s`) the decision has no targets. The caller may ignore targets,
+        because each decision starts from the sizes in the signals.
         """
         ...
 
 
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
-    """A layer at a size. utilization: of the busiest slice, may exceed 1. speedup: capacity against one slice's."""
+    """The predicted performance of a layer at one size."""
 
     size: int
     utilization: float
+    """The busiest slice's busy fraction. May exceed 1."""
     capacity_per_s: float
     speedup: float
+    """Capacity relative to a single slice."""
     efficiency: float
     karp_flatt: float | None = None
 
 
 class Sizing(msgspec.Struct, frozen=True, kw_only=True):
-    """The least size that holds a utilization; None if none can, then `best` is the size with the most capacity.
-
-    reason: what limits, for people.
-    """
+    """The layer size that the capacity model recommends for a target utilisation."""
 
     size: int | None
+    """The smallest sufficient size, or None if no size is sufficient."""
     best: int
+    """Equal to `size`, or the size with the most capacity if none is sufficient."""
     reason: str
 
 
 class Capacity(Protocol):
-    """The capacity model, which learns while it is used. Answers are None until it has seen enough.
+    """The decider's interface to the capacity model. Predictions are None until the model has enough data.
 
-    rate:          publications a second.
-    subscriptions: over all partitions.
-    sizes:         of all layers, with `grid.PARTITIONS`, as exit points have work for each partition; `size`, where
-                   given, replaces the layer's own.
+    In all methods, `rate` is in publications per second and `subscriptions` is the total over all partitions. `sizes`
+    lists every layer and `grid.PARTITIONS`; a `size` argument overrides the layer's entry.
     """
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Learn from one interval. Not to be called during a transition and the warm-up after it."""
+        """Train the model on one interval. Do not call this during a transition or its warm-up."""
         ...
 
     def predict(
         self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
     ) -> Prediction | None:
-        """Say what the layer would be like with `size` slices."""
+        """Predict the layer's utilisation and capacity with `size` slices."""
         ...
 
     def best_size(
@@ -194,35 +176,35 @@ class Capacity(Protocol):
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Say how many slices hold the utilization (0 to 1) at that rate, of 1 to `limit`; for matchers, of `grids`."""
+        """Return the smallest size up to `limit`, or the smallest of `grids`, that stays within `utilization`."""
         ...
 
     def can_help(
         self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
     ) -> bool | None:
-        """Return whether the layer carries more at the sizes `grown` than at `sizes`."""
+        """Return whether the layer has more capacity at the sizes `grown` than at `sizes`."""
         ...
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Return the best estimate of a matcher's work. It only compares grids, so it is never None."""
+        """Estimate a matcher's busy fractions. Never None, because the estimate is only used to compare grids."""
         ...
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
-        """Return a sentence for people: on how many observations the answers about a layer are based."""
+        """Return a sentence for the operator about the observations behind a layer's predictions."""
         ...
 
 
 class Forecast(Protocol):
-    """The forecast that a policy's `forecast` section asks for."""
+    """The decider's interface to the publication rate forecast and the schedule."""
 
     def observe(self, now_s: float, rate: float | None) -> None:
-        """Take in the publication rate of one interval, None if it is missing."""
+        """Record one interval's publication rate, or None if it is missing."""
         ...
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the greatest rate expected from now until the horizon; None if it cannot say."""
+        """Return the peak publication rate expected within the horizon, or None if there is no forecast."""
         ...
 
     def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
-        """Return per layer the replicas that the schedule asks for at any time from now until the horizon."""
+        """Return the minimum size that the schedule requires of each layer within the horizon."""
         ...

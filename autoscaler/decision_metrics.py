@@ -8,11 +8,11 @@ from autoscaler.decision import Decision
 from cluster.metrics.series import Values
 
 TOTAL = "decision"
-"""The value of the label `trigger` for the size that was decided on."""
+"""The value of the `trigger` label for the final target size."""
 
 
 class DecisionMetrics:
-    """Counts decisions since the start and remembers the newest one."""
+    """Computes Prometheus metrics from the autoscaler's decisions."""
 
     def __init__(self) -> None:
         self._decisions: Counter[tuple[str, ...]] = Counter()
@@ -21,7 +21,7 @@ class DecisionMetrics:
         self._evaluated: Decision | None = None
 
     def add(self, decision: Decision) -> None:
-        """Take in the decision of an evaluation, not one made between two."""
+        """Count a decision. Do not pass the empty decisions made between evaluations."""
         self._last = decision
         if not decision.layers:
             return
@@ -34,7 +34,7 @@ class DecisionMetrics:
                     self._blocked[one.layer, stage.blocked] += 1
 
     def values(self) -> dict[str, Values]:
-        """Return everything, by metric and the values of its labels."""
+        """Return all values, keyed by metric name and label values."""
         series: dict[str, Values] = {
             "kittiwake_decisions_total": dict(self._decisions),
             "kittiwake_decision_blocked_total": dict(self._blocked),

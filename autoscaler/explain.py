@@ -1,4 +1,4 @@
-"""Decisions as text that an operator reads, and as JSON: inputs, each stage, the result, why not more, why not less."""
+"""Formats scaling decisions as JSON and as text for `kittiwake autoscaler explain`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def document(controller: Controller, count: int, timezone: str = "UTC") -> dict[
 
 
 def text_of(explained: dict[str, Any]) -> str:
-    """Return the document as text: a line for each decision without a change, all stages of the others and the last."""
+    """Format a `document` as text. The latest decision and those with changes show all stages; others take a line."""
     entries = [msgspec.convert(one, Entry) for one in explained["decisions"]]
     zone = ZoneInfo(explained["timezone"])
     state = "paused" if explained["paused"] else explained["mode"]
@@ -119,7 +119,7 @@ def _layer(decision: LayerDecision) -> list[str]:
 
 
 def _stages(stages: Sequence[Stage]) -> list[str]:
-    """Return the stages in order; those that did not change the size share a line."""
+    """Format the stages in order. Consecutive stages that did not change the size share a line."""
     lines: list[str] = []
     passed: list[str] = []
 

@@ -1,15 +1,15 @@
-"""The matcher layer as a grid, and the sizes of that grid that are worth having.
+"""The matcher layer as a grid of partitions and copies, and the choice of efficient grids.
 
 Partitions split the subscriptions and copies split the publications: a batch visits one copy of every partition, and a
-subscription change goes to all copies of its partition. So with N partitions and K copies a matcher is busy for
+subscription change goes to all copies of its partition. With N partitions and K copies, a matcher's busy fraction is
 
     matching(N) / K + changing(N)
 
-of its time. Copies divide the matching evenly. Partitions divide it far less, as every partition decodes and searches
-every publication, but only they divide memory and the work for subscription changes.
+Copies divide the matching evenly. Partitions divide it far less, because every partition decodes and searches every
+publication, but only partitions divide memory and the work for subscription changes.
 
-A policy counts processes, N x K, and not every count is a good grid: five processes with at least two partitions can
-only be 5 x 1, which carries less than 2 x 2. A `Ladder` has the counts that a layer may take, each with its best grid.
+A policy counts processes, N x K, and not every count makes a good grid: five processes with at least two partitions can
+only be 5 x 1, which has less capacity than 2 x 2. A `Ladder` lists the allowed counts, each with its best grid.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ import msgspec
 from cluster.messages import MATCHER
 
 PARTITIONS: Final = "matcher_partitions"
-"""The key for the number of partitions in a mapping of sizes. Without it every matcher is a partition."""
+"""The key of the partition count in a mapping of layer sizes. If absent, every matcher is its own partition."""
 
 HAIR: Final = 1e-6
 
 
 class Grid(msgspec.Struct, frozen=True):
-    """The shape of the matcher layer."""
+    """The number of matcher partitions, and of copies per partition."""
 
     partitions: int
     copies: int = 1
 
     @property
     def size(self) -> int:
-        """The number of processes."""
+        """The number of matcher processes."""
         return self.partitions * self.copies
 
     @property
     def sizes(self) -> dict[str, int]:
-        """The entries that stand for this grid in a mapping of sizes."""
+        """This grid as entries of a mapping of layer sizes."""
         return {MATCHER: self.size, PARTITIONS: self.partitions}
 
     def kept_in(self, other: Grid) -> int:
-        """Return how many processes serve in both grids. The others are started before the change or stopped after."""
+        """Return how many matcher processes keep running in a change between this grid and `other`."""
         return min(self.partitions, other.partitions) * min(self.copies, other.copies)
 
     def __str__(self) -> str:
@@ -56,29 +56,29 @@ class Grid(msgspec.Struct, frozen=True):
 
 
 def partitions_of(sizes: Mapping[str, int]) -> int:
-    """Return the number of partitions in a mapping of sizes."""
+    """Return the matcher partition count from a mapping of layer sizes."""
     return min(sizes.get(PARTITIONS, sizes[MATCHER]), sizes[MATCHER])
 
 
 def grid_of(sizes: Mapping[str, int]) -> Grid:
-    """Return the grid in a mapping of sizes. While a partition lacks a copy, the other partitions' number counts."""
+    """Return the matcher grid from a mapping of layer sizes, rounding up if a partition is missing a copy."""
     partitions = partitions_of(sizes)
     return Grid(partitions, -(-sizes[MATCHER] // partitions))
 
 
 class Work(NamedTuple):
-    """The shares of its time that a matcher without copies needs for publications and for subscription changes."""
+    """The fractions of time that a partition's only matcher spends on publications and on subscription changes."""
 
     matching: float
     changing: float
 
     def share(self, copies: int) -> float:
-        """Return the share of its time that each of so many copies needs."""
+        """Return each matcher's busy fraction if the partition has this many copies."""
         return self.matching / copies + self.changing
 
 
 class Bounds(NamedTuple):
-    """The grids that are allowed. least, most: processes."""
+    """Limits on a matcher grid. `least` and `most` bound the total number of processes."""
 
     least: int = 1
     most: int = 2047
@@ -87,7 +87,7 @@ class Bounds(NamedTuple):
     max_copies: int = 2047
 
     def shapes(self) -> Iterator[tuple[int, range]]:
-        """Yield each allowed number of partitions, ascending, with the numbers of copies that it allows."""
+        """Yield each allowed partition count in ascending order, with its range of allowed copy counts."""
         for partitions in range(self.min_partitions, self.most // self.min_copies + 1):
             fewest = max(self.min_copies, -(-self.least // partitions))
             if counts := range(fewest, min(self.max_copies, self.most // partitions) + 1):
@@ -98,11 +98,11 @@ class Bounds(NamedTuple):
         return (Grid(partitions, copies) for partitions, counts in self.shapes() for copies in counts)
 
     def allow_any(self) -> bool:
-        """Return whether there is an allowed grid."""
+        """Return whether any grid satisfies these bounds."""
         return any(self.shapes())
 
     def with_partitions(self, count: int) -> Bounds:
-        """Return these bounds with at least `count` partitions, or with as many as they allow."""
+        """Return these bounds with `min_partitions` raised to `count`, or as far as the other limits allow."""
         for partitions in range(min(count, self.most), self.min_partitions, -1):
             if (raised := self._replace(min_partitions=partitions)).allow_any():
                 return raised
@@ -110,10 +110,10 @@ class Bounds(NamedTuple):
 
 
 def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
-    """Return the grids that are worth their processes, smallest first. work: by the number of partitions.
+    """Return the grids on the upper convex hull of capacity against process count, smallest first.
 
-    These are the upper convex hull of capacity over processes. A grid below the hull, such as 3 x 1 between 2 x 1 and
-    2 x 2, would move subscriptions for a small gain, and the next growth would move them back.
+    A grid below the hull, such as 3 x 1 between 2 x 1 and 2 x 2, would move subscriptions for a small gain, and the
+    next scale-out would move them back. `work` maps a partition count to a matcher's work.
     """
     best: dict[int, tuple[float, int]] = {}
     for partitions, counts in bounds.shapes():
@@ -137,36 +137,36 @@ def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
 
 @dataclass(frozen=True)
 class Ladder:
-    """The sizes that a layer may take: those of `grids`, ascending, and its present `size`.
+    """The allowed sizes of a layer: its current `size` and the sizes of the ascending `grids`.
 
-    Without grids it may take every size, as all layers but the matchers do.
+    Without grids, every size is allowed. Only the matcher layer has grids.
     """
 
     size: int
     grids: Sequence[Grid] = ()
 
     def up(self, wanted: float) -> int:
-        """Return the smallest size that is at least `wanted`; above the largest one, `wanted` rounded up."""
+        """Round `wanted` up to an allowed size, or to the next integer if it exceeds the largest allowed size."""
         whole = math.ceil(wanted - HAIR)
         place = bisect_left(self._sizes, whole)
         return self._sizes[place] if place < len(self._sizes) else whole
 
     def down(self, wanted: int) -> int:
-        """Return the largest size that is at most `wanted`; below the smallest one, that one."""
+        """Round `wanted` down to an allowed size, but not below the smallest one."""
         return self._sizes[max(bisect_right(self._sizes, wanted) - 1, 0)] if self.grids else wanted
 
     def away(self, wanted: int) -> int:
-        """Round `wanted` away from the present size, so that a limit on a change still allows one step."""
+        """Round `wanted` away from the current size, so that a rate limit still allows one step."""
         return self.up(wanted) if wanted >= self.size else self.down(wanted)
 
     def between(self, low: int, high: int) -> Sequence[int]:
-        """Return the sizes from `low` to `high`, ascending."""
+        """Return the allowed sizes from `low` to `high` inclusive, in ascending order."""
         if not self.grids:
             return range(low, high + 1)
         return [size for size in self._sizes if low <= size <= high]
 
     def grid(self, size: int) -> Grid:
-        """Return the best grid of at most `size` processes, or the smallest grid. There must be grids."""
+        """Return the largest grid with at most `size` processes, or else the smallest grid."""
         return next((grid for grid in reversed(self.grids) if grid.size <= size), self.grids[0])
 
     @cached_property

@@ -1,7 +1,7 @@
-"""Times of the week in which nothing is to change: `Sat 02:00-04:00`, `Mon-Fri 07:00-09:30`, `22:00-06:00`.
+"""Weekly periods in which scaling is suspended: `Sat 02:00-04:00`, `Mon-Fri 07:00-09:30`, `22:00-06:00`.
 
-A period whose end is earlier than its start goes on after midnight, and belongs to the day on which it starts. Times
-follow the timezone's clock: in the night when clocks go back, 02:30 comes twice, and 02:00-04:00 holds both.
+A period that ends before it starts continues past midnight, and belongs to its start day. Times are wall-clock times,
+so 02:00-04:00 includes both occurrences of 02:30 when daylight saving ends.
 """
 
 from __future__ import annotations
@@ -18,24 +18,23 @@ _PERIOD = re.compile(r"(?:(\w{3})(?:-(\w{3}))? )?(\d\d):(\d\d)-(\d\d):(\d\d)")
 
 
 class Period(NamedTuple):
-    """A stretch of time on some days of the week.
-
-    days: 0 is Monday. start, end: minutes of the day; an end before the start is on the next day, 1440 is midnight.
-    """
+    """A time range on some days of the week."""
 
     days: frozenset[int]
+    """Weekdays on which the period starts. 0 is Monday."""
     start: int
     end: int
+    """Minutes since midnight, up to 1440. A value below `start` is on the next day."""
 
     def holds(self, day: int, minute: int) -> bool:
-        """Return whether the period holds this minute of this day of the week."""
+        """Return whether the period includes this weekday and minute of the day."""
         if self.start < self.end:
             return day in self.days and self.start <= minute < self.end
         return (day in self.days and minute >= self.start) or ((day - 1) % 7 in self.days and minute < self.end)
 
 
 def period_of(text: str) -> Period:
-    """Parse a period. Raises: ValueError, which says what is wrong or shows the allowed forms."""
+    """Parse a period such as `Sat 02:00-04:00`. Raises ValueError if the text is invalid."""
     match = _PERIOD.fullmatch(text)
     if match is None:
         raise ValueError(f"{text!r} is not of the form {FORM}")
@@ -58,7 +57,7 @@ def period_of(text: str) -> Period:
 
 
 def excluded(periods: tuple[tuple[str, Period], ...], zone: ZoneInfo, now_s: float) -> str | None:
-    """Return the text of the first period that holds the time `now_s` (unix seconds); None if none does."""
+    """Return the text of the first period that includes the Unix time `now_s`, or None."""
     if not periods:
         return None
     local = datetime.fromtimestamp(now_s, zone)

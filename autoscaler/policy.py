@@ -1,9 +1,9 @@
-"""The sections and keys of a scaling policy.
+"""The sections and keys of a scaling policy. The class docstrings appear in the policy's JSON Schema.
 
-`policy_file.py` reads it from YAML and checks what no single key shows; `decider.py` applies it. Names that Ray Serve's
-`autoscaling_config` has mean the same here (min_replicas, upscale_delay_s, upscaling_factor, look_back_period_s, ...),
-and `behavior` is that of the Kubernetes HorizontalPodAutoscaler. In a file a duration may be a number in the unit that
-its key names, or text such as 500ms, 30s, 5m, 2h or 1d.
+`policy_file.py` loads a policy from YAML, and `decider.py` applies it. Keys shared with Ray Serve's
+`autoscaling_config` (min_replicas, upscale_delay_s, look_back_period_s, ...) have the same meaning, and `behavior`
+follows the Kubernetes HorizontalPodAutoscaler. A duration is a number in the key's unit, or text such as 500ms, 30s,
+5m, 2h or 1d.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cluster.config import Settings, Strategy
 Share = Annotated[float, Meta(gt=0, le=1)]
 Seconds = Annotated[float, Meta(gt=0, le=31 * 86_400)]
 SecondsOrNone = Annotated[float, Meta(ge=0, le=31 * 86_400)]
-"""0 switches it off."""
+"""A duration for which 0 disables the feature."""
 Milliseconds = Annotated[float, Meta(gt=0, le=86_400_000)]
 Money = Annotated[float, Meta(ge=0)]
 Replicas = Annotated[int, Meta(ge=1, le=2047)]
@@ -32,26 +32,26 @@ LayerName = Literal["connection_point", "access_point", "matcher", "exit_point"]
 
 
 class Burn(Settings, frozen=True):
-    """One window of a burn rate: the budget is used `factor` times as fast as would use it up exactly."""
+    """A burn rate alert, which fires when the error budget is used at `factor` times the sustainable rate."""
 
     window_s: Seconds
     factor: Annotated[float, Meta(gt=0, le=1000)]
 
 
 class BurnRates(Settings, frozen=True):
-    """Either one raises an alarm: the fast one for sudden delays, the slow one for delays that grow slowly."""
+    """The two burn rate alerts of an objective: `fast` detects latency spikes, and `slow` gradual degradation."""
 
     fast: Burn = Burn(window_s=60, factor=10)
     slow: Burn = Burn(window_s=900, factor=2)
 
 
 class Objective(Settings, frozen=True):
-    """A service level.
+    """A latency objective (SLO).
 
-    metric:    notification_delay_ms: accepted by a connection point -> handed to the subscribers' one.
-               subscribe_ack_ms: a subscription received -> acknowledged.
-    quantile, target: this share of the values is to be at most `target` ms over `window_s`.
-    budget:    share of values that may be above the target; 1 - quantile if not given.
+    metric: `notification_delay_ms` runs from accepting a publication until it reaches the subscriber's connection
+    point. `subscribe_ack_ms` runs from receiving a subscription until acknowledging it.
+    quantile, target: this fraction of the latencies in `window_s` should be at most `target` ms.
+    budget: the fraction of latencies that may exceed the target. Defaults to 1 - quantile.
     """
 
     name: Name
@@ -64,7 +64,7 @@ class Objective(Settings, frozen=True):
 
     @property
     def allowed_share(self) -> float:
-        """The share of values that may be above the target."""
+        """The error budget: the fraction of latencies that may exceed the target."""
         return 1 - self.quantile if self.budget is None else self.budget
 
 
@@ -72,7 +72,7 @@ class Objective(Settings, frozen=True):
 
 
 class Prices(Settings, frozen=True):
-    """What a replica of each layer costs an hour, in `currency`."""
+    """The hourly price of one replica of each layer, in `currency`."""
 
     connection_point: Money = 0
     access_point: Money = 0
@@ -81,12 +81,12 @@ class Prices(Settings, frozen=True):
 
 
 class Cost(Settings, frozen=True):
-    """Limits for growth. They do not go below what an SLO trigger asks, unless on_conflict is `cost`.
+    """Cost limits on growth. An SLO trigger overrides them unless on_conflict is `cost`.
 
-    budget_per_hour:      of all layers' replicas together.
-    max_per_million_notifications: growth is refused if a million notifications would cost more, at the present rate.
-    min_efficiency:       growth to m slices is refused if their predicted speed-up is below this share of m; 0: never.
-    min_marginal_speedup: one slice more is refused if it is predicted to gain less than this share; 0: never.
+    budget_per_hour: the maximum total price of all replicas.
+    max_per_million_notifications: the maximum price of a million notifications at the current rate.
+    min_efficiency: the minimum predicted speed-up divided by the slice count. 0 disables the check.
+    min_marginal_speedup: the minimum predicted relative gain per added slice. 0 disables the check.
     """
 
     currency: Annotated[str, Meta(min_length=1, max_length=8)] = "EUR"
@@ -102,13 +102,12 @@ class Cost(Settings, frozen=True):
 
 
 class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
-    """Keeps the busiest slice's share of useful time between `min` and `max`; outside of them it is brought to
-    `target`.
+    """Resizes the layer to reach `target` utilisation when its busiest slice is outside `min` to `max`.
 
-    By default `min` and `max` are the target minus and plus the layer's tolerance.
+    `min` and `max` default to the target minus and plus the layer's tolerance.
 
-    Connection points grow by one at a time, and only when the least busy one is above `max` too: clients stay where
-    they are connected, so another connection point only helps later clients.
+    Connection points grow by one at a time, and only when even the least busy one is above `max`. Clients stay
+    connected where they are, so a new connection point only helps later clients.
     """
 
     target: Share
@@ -117,27 +116,30 @@ class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
 
 
 class Slo(Settings, frozen=True, tag_field="type", tag="slo"):
-    """Adds a slice while the objective of this name uses up its error budget too fast and this layer causes the delay:
-    it is the busiest one, or has the largest backlog. Meanwhile no layer with this trigger shrinks.
+    """Adds a slice while the named objective's burn rate alert fires and this layer is the bottleneck.
+
+    The bottleneck is the busiest layer, or the one with the largest backlog. No layer with this trigger shrinks during
+    the alert.
     """
 
     name: Name
 
 
 class Queue(Settings, frozen=True, tag_field="type", tag="queue"):
-    """What waits per replica, as Ray Serve's target_ongoing_requests: size * backlog / target over all replicas."""
+    """Sizes the layer as total backlog / target_per_replica, like Ray Serve's target_ongoing_requests."""
 
     target_per_replica: Annotated[float, Meta(gt=0)]
     metric: Literal["lane_backlog", "lane_backlog_bytes"] = "lane_backlog"
 
 
 class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
-    """CUPUS (D4.5.1, 4.2): one more when a matcher's least time of the last `window_n` publications, over no less than
-    `min_window_s`, is above split_above_ms; one fewer when the greatest of every matcher is below merge_below_ms. It
-    adds and removes partitions, as a copy takes as long for a publication as the original.
+    """Adds or removes a matcher partition based on the match time per publication, as in CUPUS (D4.5.1, 4.2).
 
-    max_window_s: a window that has grown so old counts with the publications that it has, so that an idle cluster
-                  shrinks as well.
+    A partition is added when any matcher's minimum over its last `window_n` publications exceeds split_above_ms, and
+    removed when every matcher's maximum is below merge_below_ms. Copies would not reduce the match time.
+
+    min_window_s: the minimum time that a window spans.
+    max_window_s: after this time a window counts even with fewer publications, so that an idle cluster shrinks too.
     """
 
     split_above_ms: Milliseconds
@@ -148,9 +150,9 @@ class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
 
 
 class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
-    """Subscriptions of a matcher, or any slice's resident bytes: ceil(sum / target_per_replica).
+    """Sizes the layer as its total subscriptions (matchers only) or resident bytes / target_per_replica.
 
-    For matchers the sum counts one copy of each partition, and the result is the least number of partitions.
+    For matchers the total counts one copy of each partition, and the result is the minimum number of partitions.
     """
 
     target_per_replica: Annotated[float, Meta(gt=0)]
@@ -158,15 +160,13 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
 
 
 class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"):
-    """Clients connected to all connection points: ceil(sum / target_per_replica). New connection points get only
-    clients that connect later.
-    """
+    """Sizes the connection point layer as connected clients / target_per_replica. Existing clients do not move."""
 
     target_per_replica: Annotated[float, Meta(gt=0)]
 
 
 class Ratio(Settings, frozen=True, tag_field="type", tag="ratio"):
-    """A floor: one slice for every `one_per` of another layer. Every copy of a matcher counts."""
+    """Requires at least one slice for every `one_per` slices of another layer. Every matcher copy counts."""
 
     of: LayerName
     one_per: Annotated[float, Meta(gt=0)]
@@ -179,7 +179,7 @@ Trigger = Utilization | Slo | Queue | SplitMerge | MemoryUse | ConnectionCount |
 
 
 class Rate(Settings, frozen=True):
-    """At most so much change within any `period_s`: percent of the size at its beginning, or replicas."""
+    """Limits the size change per `period_s`, in replicas or in percent of the size at the period's start."""
 
     type: Literal["percent", "replicas"]
     value: Annotated[float, Meta(gt=0)]
@@ -187,13 +187,12 @@ class Rate(Settings, frozen=True):
 
 
 class Scaling(Settings, frozen=True):
-    """How fast a layer grows, or shrinks.
+    """Limits how fast a layer grows or shrinks.
 
-    stabilization_window_s: growth takes the smallest size that was wanted in it, a shrink the largest. After a rise of
-                            the load the window of shrinking begins anew.
-    policies:               limits for the change within a period; an empty list is no limit.
-    select_policy:          of several policies the one that allows the most (max) or the least (min); disabled: no
-                            change.
+    stabilization_window_s: growth uses the smallest size proposed in this window, and shrinking the largest. A surge in
+    load restarts the scale-down window.
+    policies: limits on the change per period. An empty list means no limit.
+    select_policy: use the most (max) or least (min) permissive policy, or forbid changes (disabled).
     """
 
     stabilization_window_s: SecondsOrNone = 0
@@ -205,32 +204,32 @@ class Scaling(Settings, frozen=True):
 
 
 class ScalingDown(Scaling, frozen=True):
-    """The same with other defaults."""
+    """Limits how fast a layer shrinks. Has the same keys as `scale_up`, with other defaults."""
 
     stabilization_window_s: SecondsOrNone = 300
     policies: tuple[Rate, ...] = (Rate(type="percent", value=100, period_s=15),)
 
 
 class Behavior(Settings, frozen=True):
-    """The defaults are the HorizontalPodAutoscaler's."""
+    """Scaling speed limits, with the defaults of the Kubernetes HorizontalPodAutoscaler."""
 
     scale_up: Scaling = Scaling()
     scale_down: ScalingDown = ScalingDown()
 
 
 class Tolerance(Settings, frozen=True):
-    """The size stays while the proposed one, before rounding, differs by no more than this share."""
+    """The layer keeps its size while the unrounded proposal differs from it by at most this fraction."""
 
     up: Annotated[float, Meta(ge=0, lt=1)] = 0.1
     down: Annotated[float, Meta(ge=0, lt=1)] = 0.1
 
 
 class LayerPolicy(Settings, frozen=True):
-    """How one layer scales. A layer that the policy does not name is left alone.
+    """The scaling rules of one layer.
 
-    initial_replicas: what a new cluster starts with; None leaves that to the cluster's configuration.
-    upscaling_factor, downscaling_factor: share of the difference that is done at once, at least one slice.
-    upscale_delay_s, downscale_delay_s:   a change in this direction must have been wanted for so long, without a break.
+    initial_replicas: the size of a new cluster. Defaults to the size in the cluster's configuration.
+    upscaling_factor, downscaling_factor: the fraction of a proposed change to apply at once, at least one slice.
+    upscale_delay_s, downscale_delay_s: how long a change in this direction must be proposed continuously.
     """
 
     triggers: Annotated[tuple[Trigger, ...], Meta(min_length=1)]
@@ -251,11 +250,11 @@ class LayerPolicy(Settings, frozen=True):
 
 
 class MatcherPolicy(LayerPolicy, frozen=True):
-    """How the matchers scale. Replicas are processes: partitions times copies.
+    """The scaling rules of the matcher layer. Replicas are processes: partitions times copies.
 
-    min_partitions: the least partitions; the triggers memory and split_merge, and subscription changes, may add more.
-    min_copies:     the least copies of each partition; with 2, traffic continues on a copy when a matcher dies.
-    max_copies:     the most copies of each partition; with 1, the layer grows by partitions alone.
+    min_partitions: the memory and split_merge triggers, and frequent subscription changes, may add more.
+    min_copies: minimum copies per partition. With 2, traffic continues on a copy when a matcher dies.
+    max_copies: maximum copies per partition. With 1, the layer grows only by partitions.
     """
 
     min_partitions: Replicas = 1
@@ -268,12 +267,12 @@ class MatcherPolicy(LayerPolicy, frozen=True):
 
     @property
     def bounds(self) -> Bounds:
-        """The grids that it allows."""
+        """The policy's limits on the matcher grid."""
         return Bounds(self.min_replicas, self.max_replicas, self.min_partitions, self.min_copies, self.max_copies)
 
 
 class LayerPolicies(Settings, frozen=True):
-    """Layers that are not named are not scaled."""
+    """The scaling rules per layer. Omitted layers are not scaled."""
 
     connection_point: LayerPolicy | None = None
     access_point: LayerPolicy | None = None
@@ -281,7 +280,7 @@ class LayerPolicies(Settings, frozen=True):
     exit_point: LayerPolicy | None = None
 
     def of(self, layer: str) -> LayerPolicy | None:
-        """Return a layer's policy, None if it is left alone."""
+        """Return a layer's policy, or None if the layer is not scaled."""
         found: LayerPolicy | None = getattr(self, layer)
         return found
 
@@ -290,7 +289,7 @@ class LayerPolicies(Settings, frozen=True):
 
 
 class Scheduled(Settings, frozen=True):
-    """From each time that `cron` names (five fields, in the policy's timezone) on, for `for_s`, at least so many."""
+    """Keeps a layer at `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone."""
 
     cron: Annotated[str, Meta(min_length=9, max_length=128)]
     layer: LayerName
@@ -299,12 +298,12 @@ class Scheduled(Settings, frozen=True):
 
 
 class ForecastPolicy(Settings, frozen=True):
-    """Predicts the publication rate, `horizon` ahead. A forecast can only raise a size.
+    """Forecasts the publication rate `horizon` ahead. A forecast can only raise a size.
 
-    method:   linear: trend over the look-back period; holt_winters: trend and season; schedule: only `schedule`.
-              The schedule holds with every method but none.
-    season_s: of holt_winters.
-    horizon:  auto: 95th percentile of how long changes of size took, from request to end; 30 s before the first one.
+    method: `linear` (trend over the look-back period), `holt_winters` (trend and season) or `schedule` (only the
+    schedule). The schedule applies with every method except `none`.
+    season_s: the season length for holt_winters.
+    horizon: `auto` is the 95th percentile of past resize durations, or 30 s before the first resize.
     """
 
     method: Literal["none", "linear", "holt_winters", "schedule"] = "none"
@@ -315,34 +314,37 @@ class ForecastPolicy(Settings, frozen=True):
 
 
 class TransitionPolicy(Settings, frozen=True):
-    """strategy: as `kittiwake scale --strategy`; None as the cluster's configuration says. The sizes of waves are the
-    cluster's (`transitions.wave_groups`, `wave_bytes`), and so are warm processes (`ray.spares`).
+    """How resizes are carried out.
+
+    strategy: as in `kittiwake scale --strategy`. Defaults to the cluster's configuration, which also sets the wave
+    sizes (`transitions.wave_groups`, `wave_bytes`) and the warm spares (`ray.spares`).
     """
 
     strategy: Strategy | None = None
 
 
 class CapacityPolicy(Settings, frozen=True):
-    """What the capacity model expects of matching until it has measured enough.
+    """The capacity model's initial assumptions about the cost of matching.
 
-    interest: the summary that `kittiwake analyse interest` writes: a file, relative to the policy's own, or its values.
-              What was read of a file takes its place (`load_policy`), so that a policy goes to another node as a whole.
-              None: the costs that `bench.sweep` measured.
+    interest: the output of `kittiwake analyse interest`, as a path relative to the policy file or as inline values.
+    Loading replaces a path with the values, so the policy can be sent to another node. Defaults to the costs measured
+    by `bench.sweep`.
     """
 
     interest: str | Interest | None = None
 
     @property
     def known(self) -> Interest | None:
-        """The summary, once it was read; None if there is none."""
+        """The loaded workload summary, or None if the policy has none."""
         assert not isinstance(self.interest, str), "load_policy has read it"
         return self.interest
 
 
 class Disruption(Settings, frozen=True):
-    """max_replicas_moving: slices that one transition may start and stop, over all layers; one copy of every
-                         partition is allowed even if that is more.
-    max_group_share: share of the key groups that it may move by removing partitions; at least one step is allowed.
+    """Limits how much one transition may change.
+
+    max_replicas_moving: slices started and stopped over all layers. One copy of every partition is always allowed.
+    max_group_share: the fraction of key groups moved by removing partitions. Removing one is always allowed.
     """
 
     max_replicas_moving: Amount = 2047
@@ -350,20 +352,19 @@ class Disruption(Settings, frozen=True):
 
 
 class Guards(Settings, frozen=True):
-    """Protections against changes that do harm or do not help.
+    """Protections against harmful or useless resizes.
 
-    warmup_s:         signals are not used for so long after a change of size.
-    min_gain:         growth that brought less than this share of the predicted gain is ineffective; 0: none is.
-    block_s:          after ineffective growth the layer does not grow for load for so long, and twice as long after
-                      each further one in a row, up to 16 times. The row ends when the load or the size has doubled or
-                      halved, or the layer has shrunk or has become overloaded.
-    catch_up_s:       a shrink waits if the remaining slices could not work off the backlog in this time; 0: never.
-    require_placeable: growth waits while no node has room, and growth for load also while the nodes' cores are full.
-                      Set it to false where nodes are added automatically for slices that wait.
-    hold_peaks_s:     when a size that was given up is needed again within this time, peaks recur. Then a layer shrinks
-                      only after 1.5 times the interval between them, at most this time, without a peak. 0: never.
-    excluded_periods: `Sat 02:00-04:00`, `Mon-Fri 07:00-09:30` or `22:00-06:00`, in the policy's timezone: no change but
-                      the growth that an SLO trigger asks for.
+    warmup_s: how long to ignore signals after a resize.
+    min_gain: a scale-out that achieves less than this fraction of its predicted gain is ineffective. 0 disables this.
+    block_s: how long an ineffective scale-out blocks load-driven growth. Doubles with each consecutive one, up to 16
+    times. Resets when the load or size doubles or halves, or the layer shrinks or becomes overloaded.
+    catch_up_s: shrinking waits until the remaining slices could clear the backlog in this time. 0 disables this.
+    require_placeable: growth waits while no node has capacity, and load-driven growth also while all cores are busy.
+    Set it to false if nodes are added automatically for pending slices.
+    hold_peaks_s: if a released size is needed again within this time, the layer shrinks only after 1.5 times the
+    interval between such peaks, up to this time. 0 disables this.
+    excluded_periods: times such as `Sat 02:00-04:00`, `Mon-Fri 07:00-09:30` or `22:00-06:00`, in the policy's timezone,
+    in which only an SLO trigger may resize the cluster.
     """
 
     warmup_s: SecondsOrNone = 20
@@ -377,7 +378,7 @@ class Guards(Settings, frozen=True):
 
 
 class FallbackReplicas(Settings, frozen=True):
-    """Layers that are not named stay as they are."""
+    """The fallback size of each layer. Omitted layers keep their size."""
 
     connection_point: Replicas | None = None
     access_point: Replicas | None = None
@@ -386,10 +387,9 @@ class FallbackReplicas(Settings, frozen=True):
 
 
 class Fallback(Settings, frozen=True):
-    """The size of a layer whose triggers have had no signals for `failure_threshold` evaluations in a row.
+    """The size to use when a layer's triggers have had no signals for `failure_threshold` consecutive evaluations.
 
-    behavior: as in KEDA: static, current (stay), current_if_higher, current_if_lower. A fallback never makes a layer
-              smaller.
+    behavior: as in KEDA; `current` keeps the size. A fallback never shrinks a layer.
     """
 
     failure_threshold: Amount = 3
@@ -398,16 +398,16 @@ class Fallback(Settings, frozen=True):
 
 
 class Metadata(Settings, frozen=True):
-    """name: shown in explanations and metrics."""
+    """Identifies the policy. `name` appears in explanations and metrics."""
 
     name: Name
 
 
 class ScalingPolicy(Settings, frozen=True):
-    """A whole policy.
+    """A complete scaling policy.
 
-    mode:   auto acts; advise decides and says so, and does nothing; manual does not even decide.
-    paused: freezes everything until it is resumed.
+    mode: `auto` resizes the cluster, `advise` only reports decisions, and `manual` makes no decisions.
+    paused: suspends autoscaling until it is resumed.
     """
 
     apiVersion: Literal["kittiwake/v1"]

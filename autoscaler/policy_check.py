@@ -1,4 +1,4 @@
-"""Finds values of a policy that contradict each other, and names that do not exist."""
+"""Finds contradictory values and undefined names in a scaling policy."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Found = Iterator[tuple[Path, str]]
 
 
 def contradictions(policy: ScalingPolicy) -> Found:
-    """Yield (path, text) for each."""
+    """Yield the key path and the error message of each contradiction in the policy."""
     layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
     if not layers:
         yield ("layers",), f"no layer is named; allowed are {', '.join(LAYERS)}"
@@ -144,7 +144,7 @@ def _trigger(policy: ScalingPolicy, layer: str, trigger: Trigger) -> Iterator[tu
 
 
 def _ratios(layers: dict[str, LayerPolicy]) -> Found:
-    """Find ratios that go in a circle: their layers would make each other grow without end."""
+    """Find cycles of ratio triggers, which would make their layers grow without end."""
     edges = {
         layer: [(place, one.of) for place, one in enumerate(policy.triggers) if isinstance(one, Ratio)]
         for layer, policy in layers.items()

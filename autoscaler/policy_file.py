@@ -1,6 +1,6 @@
-"""Reads a scaling policy from YAML. Whatever is wrong with it is said with file, line, key and what is allowed.
+"""Loads a scaling policy from YAML. Errors name the file, line, key and allowed values.
 
-All troubles with keys and values are told at once; contradictions (`policy_check.py`) after them, as they often follow.
+All key and type errors are reported together. Contradictions (`policy_check.py`) are checked only once those are fixed.
 """
 
 from __future__ import annotations
@@ -32,21 +32,22 @@ ELSEWHERE = {
     "cp": "connection_point",
     "node_hour": "replica_hour; replicas are what a policy counts",
 }
-"""What people may look for here, and where it is."""
+"""Keys that users may wrongly put in a policy, with a pointer to the right setting."""
 CLUSTER_KEYS = {key for key in Config.__struct_fields__ if key not in ScalingPolicy.__struct_fields__}
-"""Keys that show a file to be a cluster's configuration."""
+"""Keys that identify a file as a cluster configuration instead of a policy."""
 
 
 class Problem(NamedTuple):
-    """line: from 1. key: as `layers.matcher.triggers[1].target`; empty for the whole document."""
+    """One error in a policy file."""
 
     line: int
     key: str
+    """A path such as `layers.matcher.triggers[1].target`, or empty for the whole document."""
     text: str
 
 
 class PolicyFileError(ConfigError):
-    """A policy that is not to be used. problems: all that was found, in order of lines."""
+    """The policy is invalid. `problems` lists every error in line order."""
 
     def __init__(self, document: Lines, found: list[tuple[Path, str]]) -> None:
         found = sorted(found, key=lambda one: (document.line(one[0]), key_of(one[0]), one[1]))
@@ -56,7 +57,7 @@ class PolicyFileError(ConfigError):
 
 
 def load_policy(path: str | FilePath) -> ScalingPolicy:
-    """Read a file. Raises ConfigError if it is unreadable, PolicyFileError if it holds no policy that can be used."""
+    """Load a policy file. Raises ConfigError if it is unreadable, and PolicyFileError if the policy is invalid."""
     try:
         text = FilePath(path).read_bytes()
     except OSError as error:
@@ -65,7 +66,7 @@ def load_policy(path: str | FilePath) -> ScalingPolicy:
 
 
 def load_interest(path: str | FilePath) -> Interest:
-    """Read a summary of interest. Raises: ConfigError, which names the file and what is wrong."""
+    """Load the output of `kittiwake analyse interest`. Raises ConfigError if the file is unreadable or invalid."""
     try:
         document = FilePath(path).read_bytes()
     except OSError as error:
@@ -77,10 +78,7 @@ def load_interest(path: str | FilePath) -> Interest:
 
 
 def policy_of(text: bytes, source: str = "the policy", folder: FilePath = FilePath()) -> ScalingPolicy:
-    """Return the policy of a YAML text; what it names another file for is read, relative to `folder`, and in its place.
-
-    Raises as `load_policy`.
-    """
+    """Parse a policy from YAML, inlining the `capacity.interest` file relative to `folder`. Raises as `load_policy`."""
     document = Lines(text, source)
     if isinstance(document.value, dict) and "apiVersion" not in document.value:
         others = [key for key in document.value if key in CLUSTER_KEYS]
@@ -124,9 +122,11 @@ def json_schema() -> dict[str, Any]:
 def _type_errors(
     document: Lines, value: Any, kind: inspect.Type, path: Path, hint: Any = None
 ) -> Iterator[tuple[Path, str]]:
-    """Find keys and types of triggers that are not known, keys that are missing, and values that do not fit.
+    """Yield every unknown key, unknown trigger type, missing key and invalid value; msgspec stops at the first.
 
-    kind, hint: the type of the value, as msgspec describes it and as the source spells it.
+    Args:
+        kind: The expected type, as described by `msgspec.inspect`.
+        hint: The same type as a Python annotation.
     """
     if hint is not None and not (isinstance(value, dict | list) and _has_keys(kind)):
         try:
@@ -165,7 +165,7 @@ def _type_errors(
 
 
 def _has_keys(kind: inspect.Type) -> bool:
-    """Tell whether a type is a section with keys of its own, or a list of such."""
+    """Return whether a type is a section with its own keys, or a list of such sections."""
     if isinstance(kind, inspect.VarTupleType):
         return _has_keys(kind.item_type)
     return any(isinstance(one, inspect.StructType) for one in getattr(kind, "types", (kind,)))

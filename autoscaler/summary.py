@@ -1,4 +1,4 @@
-"""Describes a policy in a few lines; values that are not mentioned are the defaults."""
+"""Summarises a scaling policy in a few lines of text."""
 
 from __future__ import annotations
 

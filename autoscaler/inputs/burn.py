@@ -1,9 +1,9 @@
-"""How fast a service level's budget burns, over two windows.
+"""Multi-window burn rate alerts for a latency objective.
 
-The burn rate of a window is the share of its values above the target, divided by the share that may be. 1 uses the
-budget up exactly. An alarm needs the whole window *and* its last twelfth to burn at the factor (Google's Site
-Reliability Workbook, chapter 5, alert 6): the window alone would go on ringing long after the trouble is over. Of the
-last twelfth only what came since the sizes settled counts: what was late before says nothing against the new ones.
+The burn rate of a window is the fraction of its latencies above the target, divided by the allowed fraction. A rate of
+1 uses up the error budget exactly. An alert requires both the whole window and its last twelfth to reach the configured
+factor (Google's Site Reliability Workbook, chapter 5, alert 6), so that it ends soon after the problem does. The short
+window is cleared on every resize, because earlier latencies do not reflect the new sizes.
 """
 
 from __future__ import annotations
@@ -16,30 +16,29 @@ from autoscaler.policy import Burn, Objective
 
 SHORT: Final = 12
 FEW: Final = 20
-"""A window with fewer values gives no alarm, as a single late one would count too much."""
+"""Minimum number of samples for an alert. With fewer, a single slow sample would weigh too much."""
 
 
 class Level(NamedTuple):
-    """How well an objective is met, over the windows as they are now.
-
-    burning:  the window that alarms (`fast` or `slow`), None if none does.
-    fast, slow: their burn rates, None without values. left: share of the slow window's budget that is left; below 0 it
-                is overspent.
-    value_ms: the objective's quantile over its own window_s. missed: it is above the target.
-    missing:  the newest interval brought no histogram.
-    """
+    """The current status of a latency objective."""
 
     burning: str | None
+    """The window that is alerting (`fast` or `slow`), or None."""
     fast: float | None
+    """Burn rate of the fast window, or None if it has no samples."""
     slow: float | None
     left: float | None
+    """Remaining fraction of the slow window's error budget; negative if overspent."""
     value_ms: float | None
+    """The objective's latency quantile over its `window_s`."""
     missed: bool
+    """Whether `value_ms` exceeds the target."""
     missing: bool
+    """Whether the latest interval had no histogram."""
 
 
 class Window:
-    """The histograms of the last `window_s`, and their sum."""
+    """A sliding time window of latency histograms, with their running sum."""
 
     def __init__(self, window_s: float) -> None:
         self._window_s = window_s
@@ -47,7 +46,7 @@ class Window:
         self._sum = [0] * BUCKETS
 
     def add(self, now_s: float, counts: Histogram | None) -> None:
-        """Take in one interval; None: it brought nothing."""
+        """Add one interval's histogram, if there is one, and drop expired histograms."""
         while self._rows and self._rows[0][0] <= now_s - self._window_s + 1e-9:
             for place, count in enumerate(self._rows.popleft()[1]):
                 self._sum[place] -= count
@@ -58,18 +57,17 @@ class Window:
                 self._sum[place] += count
 
     def clear(self) -> None:
-        """Forget everything."""
         self._rows.clear()
         self._sum = [0] * BUCKETS
 
     @property
     def counts(self) -> list[int]:
-        """The sum; not to be changed."""
+        """The bucket counts summed over the window. Callers must not modify the list."""
         return self._sum
 
 
 class Watch:
-    """Watches one objective."""
+    """Tracks the burn rates of one latency objective."""
 
     def __init__(self, objective: Objective) -> None:
         self.objective = objective
@@ -82,7 +80,6 @@ class Watch:
         self._missing = True
 
     def add(self, now_s: float, signals: Signals) -> None:
-        """Take in one interval."""
         counts = signals.delay if self.objective.metric == "notification_delay_ms" else signals.subscribe_ack
         self._missing = counts is None
         self._own.add(now_s, counts)
@@ -91,12 +88,12 @@ class Watch:
             short.add(now_s, counts)
 
     def unsettled(self) -> None:
-        """The sizes are changing: delays from before are no reason to change them again."""
+        """Clear the short windows during a resize, so that old latencies do not trigger another one."""
         for _, _, short in self._windows.values():
             short.clear()
 
     def level(self) -> Level:
-        """Return how well the objective is met."""
+        """Return the objective's current burn rates and alert state."""
         burning = next((word for word, parts in self._windows.items() if self._alarms(*parts)), None)
         fast, slow = (self._rate(parts[1]) for parts in self._windows.values())
         value = quantile(self._own.counts, self.objective.quantile)

@@ -1,11 +1,10 @@
-"""Keeps the signals of the last intervals and averages them over the look-back period.
+"""Stores the signals of recent intervals and averages them over the look-back period.
 
-Signals from before a change of size or its warm-up are forgotten, as the load was spread differently then. Delays are
-kept longer, by `burn.py`.
+The history is cleared on every resize, because the load was distributed differently before.
 
-A slice counts as heard of if at least half of the intervals in the look-back period have the value, one of the two
-newest among them. While a slice is not heard of, the others' values are a lower bound: a layer may grow by them, but
-not shrink.
+A slice counts as reporting if it has a value in at least half of the look-back intervals, including one of the two
+latest. While any slice is not reporting, the other slices' values are a lower bound: the layer may grow, but not
+shrink.
 """
 
 from __future__ import annotations
@@ -20,28 +19,26 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from cluster.messages import MATCHER
 
 FRESH: Final = 2
-"""The newest intervals; one of them must have a value."""
+"""A slice counts as reporting only if it has a value in one of this many latest intervals."""
 
 
 SURGE: Final = 1.5
-"""A rise to so many times the mean rate, in each of the FRESH newest intervals, is no noise."""
+"""The load is surging if each of the FRESH latest rates is at least this multiple of the mean rate."""
 STEADY: Final = 30
-"""So many look-back periods are long enough to average out noise."""
+"""Length of the long-term average, in look-back periods."""
 
 
 class Seen(NamedTuple):
-    """A layer's value over the look-back period.
-
-    value: None if no slice was heard of.
-    whole: all slices were heard of.
-    """
+    """A layer's metric, aggregated over the look-back period."""
 
     value: float | None
+    """None if no slice reported."""
     whole: bool
+    """Whether all slices reported."""
 
 
 class Interval(NamedTuple):
-    """One interval, its slices by layer and slot."""
+    """One interval's signals, with the slices indexed by layer and slot."""
 
     at_s: float
     signals: Signals
@@ -49,11 +46,11 @@ class Interval(NamedTuple):
 
 
 class History:
-    """Keeps intervals for `keep_s` seconds, newest last."""
+    """The signals of the last `keep_s` seconds, oldest first."""
 
     def __init__(self, look_back_s: float, keep_s: float) -> None:
         self._look_back_s = look_back_s
-        self._steady: dict[tuple[str, int], tuple[float, float]] = {}  # seconds that count, mean useful share
+        self._steady: dict[tuple[str, int], tuple[float, float]] = {}  # seconds averaged, mean busy fraction
         self._keep_s = max(keep_s, look_back_s)
         self._all: deque[Interval] = deque()
 
@@ -61,7 +58,7 @@ class History:
         return len(self._all)
 
     def add(self, now_s: float, signals: Signals) -> None:
-        """Take in one interval."""
+        """Append one interval's signals, and drop expired intervals."""
         slices: dict[str, dict[int, SliceSignals]] = {}
         for one in signals.slices:
             slices.setdefault(one.layer, {})[one.slot] = one
@@ -75,13 +72,12 @@ class History:
             self._all.popleft()
 
     def clear(self) -> None:
-        """Forget everything, as the sizes change."""
         self._all.clear()
         self._steady.clear()
 
     @property
     def last(self) -> Signals:
-        """The newest interval; there must be one."""
+        """The latest interval's signals. The history must not be empty."""
         return self._all[-1].signals
 
     def rate(self) -> float | None:
@@ -93,9 +89,9 @@ class History:
         return _mean(one.signals.notifications_per_s for one in self._recent())
 
     def surge(self) -> float:
-        """Return the newest rate / the mean rate after a steep rise (SURGE), else 1.
+        """Return the ratio of the latest publication rate to the mean during a surge, and 1 otherwise.
 
-        Until the look-back period has passed, the mean is too low for the new load.
+        After a steep rise, the mean underestimates the load for a whole look-back period.
         """
         rates, mean = [one.signals.publications_per_s for one in self._recent()], self.rate()
         newest = [one for one in rates[:FRESH] if one is not None]
@@ -105,40 +101,40 @@ class History:
 
     @property
     def rising(self) -> bool:
-        """Whether the newest interval may be the beginning of a steep rise; the next one will show how far it goes."""
+        """Whether the latest interval may be the start of a surge, which the next interval has yet to confirm."""
         newest, mean = self.last.publications_per_s, self.rate()
         return newest is not None and bool(mean) and newest >= SURGE * (mean or 0.0) and self.surge() == 1.0
 
     def busiest(self, layer: str) -> Seen:
-        """Return the useful share of the busiest slice, each averaged over the look-back period."""
+        """Return the busiest slice's busy fraction, averaged over the look-back period."""
         means, whole = self._means(layer, lambda one: one.useful_share)
         return Seen(max(means, default=None), whole)
 
     def busiest_of_late(self, layer: str) -> float | None:
-        """Return the useful share of the busiest slice over the FRESH newest intervals, None if none was heard of."""
+        """Return the busiest slice's busy fraction over the FRESH latest intervals, or None if no slice reported."""
         means, _ = self._means(layer, lambda one: one.useful_share, FRESH)
         return max(means, default=None)
 
     def steady(self, layer: str) -> float | None:
-        """Return the useful share of the busiest slice, each averaged over STEADY look-back periods, the newest the
-        most, or over all since the sizes settled if that is less; None if no slice was heard of.
+        """Return the busiest slice's long-term busy fraction, or None if no slice reported.
+
+        This is an exponential moving average over STEADY look-back periods, restarted at each resize.
         """
         means = [self._steady[layer, slot][1] for slot in self._slots(layer) if (layer, slot) in self._steady]
         return max(means, default=None)
 
     def used(self) -> float | None:
-        """Return how many cores the slices that were heard of kept busy; None if none was heard of.
+        """Return the sum of all slices' busy fractions, in cores, or None if no slice reported.
 
-        A slice that waits for a core while it works counts as busy.
+        Time that a slice spends waiting for a core counts as busy.
         """
         shares = [one for layer in LAYERS for one in self._means(layer, lambda one: one.useful_share)[0]]
         return sum(shares) if shares else None
 
     def nodes(self) -> tuple[NodeSignals, ...]:
-        """Return the cluster's nodes, empty if they are not known.
+        """Return the load of each node, or an empty tuple if it is unknown.
 
-        Each is as busy as on average over the look-back period or the FRESH newest intervals, whichever is more: a node
-        that is full now has no room.
+        The load is the larger of the look-back average and the average of the FRESH latest intervals.
         """
         rows = [{one.host: one for one in interval.signals.nodes} for interval in self._recent()]
         newest = next((row for row in rows[:FRESH] if row), {})
@@ -146,15 +142,14 @@ class History:
         return tuple(max(pair, key=lambda one: one.busy or 0.0) for pair in pairs)
 
     def idlest(self, layer: str) -> float | None:
-        """Return the useful share of the least busy slice of those that were heard of, None if none was."""
+        """Return the least busy slice's busy fraction, or None if no slice reported."""
         means, _ = self._means(layer, lambda one: one.useful_share)
         return min(means, default=None)
 
     def processed(self, layer: str) -> float | None:
-        """Return the publications a second that a layer has processed, None if not every slice was heard of.
+        """Return a layer's throughput in publications per second, or None unless all slices reported.
 
-        Each partition of the matchers processes all of them, so there the slowest partition counts. Its copies share
-        them, as the slices of other layers do.
+        Every matcher partition processes every publication, so the slowest partition (the sum of its copies) counts.
         """
         means = self._by_slot(layer, lambda one: one.publications_per_s)
         if not means or len(means) < len(self._slots(layer)):
@@ -164,7 +159,7 @@ class History:
         return min(sum(means[one.slot] for one in copies) for copies in self.last.partitions)
 
     def backlog(self, layer: str, metric: str = "lane_backlog") -> Seen:
-        """Return what waits for the whole layer, averaged over the look-back period; messages or bytes."""
+        """Return the layer's total backlog in messages or bytes, averaged over the look-back period."""
         if metric == "lane_backlog_bytes":
             means, whole = self._means(layer, lambda one: one.backlog_bytes)
         else:
@@ -172,9 +167,9 @@ class History:
         return Seen(sum(means) if means else None, whole)
 
     def sum_of(self, layer: str, value: Callable[[SliceSignals], float | None]) -> Seen:
-        """Return the sum over the layer's slices of a value that changes slowly; the newest known one of each.
+        """Sum the latest known value of a slowly changing metric over a layer's slices.
 
-        The copies of a partition hold the same subscriptions, so only the greatest of their values counts.
+        The copies of a matcher partition hold the same subscriptions, so only their maximum counts.
         """
         slots = self._slots(layer)
         newest: dict[int, float] = {}
@@ -190,10 +185,10 @@ class History:
         return Seen(sum(max(values, default=0) for values in known), len(newest) == len(slots))
 
     def match_windows(self, layer: str, count: int, least_s: float, most_s: float) -> tuple[dict[int, Spread], bool]:
-        """Return per slot the match times of its last `count` publications, and whether all slots have some.
+        """Return each slot's match times over its last `count` publications, and whether every slot has reported any.
 
-        A window covers at least `least_s`; at `most_s` it is complete with fewer publications. Slots whose window is
-        not complete are left out.
+        A window spans at least `least_s`, and is complete after `most_s` even with fewer publications. Slots with an
+        incomplete window are omitted.
         """
         slots = self._slots(layer)
         windows: dict[int, list[Spread]] = {slot: [] for slot in slots}
@@ -251,7 +246,7 @@ def _mean(values: Iterable[float | None]) -> float | None:
 
 
 def _node(node: NodeSignals, rows: list[dict[str, NodeSignals]]) -> NodeSignals:
-    """Return a node as busy as on average over the rows, by host, that tell of it."""
+    """Return the node with its load averaged over `rows`, each of which maps hosts to one interval's signals."""
     known = [one for row in rows if (one := row.get(node.host)) is not None]
     return msgspec.structs.replace(
         node, busy=_mean(one.busy for one in known), slices=_mean(one.slices for one in known)

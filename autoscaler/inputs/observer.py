@@ -1,11 +1,9 @@
-"""Makes the autoscaler's `Signals` from the reports that slices send to the coordinator, once an interval.
+"""Computes the autoscaler's `Signals` from the reports that slices send to the coordinator.
 
-Reports hold totals, so the values of an interval are the difference of two reports, divided by the time between them on
-the slice's own clock: a late report does not look like a rising rate. The first report of an incarnation gives no
-values.
+Reports contain cumulative counters. A rate is the difference of two reports divided by the time between them on the
+slice's own clock, so a late report does not look like a rising rate. An incarnation's first report yields no rates.
 
-Without a new report the last values are used again. After STALE intervals without one, all values of the slice are
-None; its next report includes what it has counted meanwhile.
+If no new report arrives, the previous values are reused. After STALE intervals they become None.
 """
 
 from __future__ import annotations
@@ -22,13 +20,13 @@ from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, rate
 from cluster.metrics.observed import Observed
 
 STALE = 3.0
-"""Intervals without a report after which a slice's values are unknown: one report may be late."""
+"""Number of intervals without a report after which a slice's values are unknown."""
 
 NOTIFICATIONS = {CONNECTION_POINT: "notifications", EXIT_POINT: "notifications"}
 
 
 class _Load(NamedTuple):
-    """A node in one interval: its cores, how many of them were busy, and how many a slice's own process kept busy."""
+    """A node's core count, its busy cores, and the cores used by the reporting slice, in one interval."""
 
     cores: int
     busy: float
@@ -37,7 +35,7 @@ class _Load(NamedTuple):
 
 @dataclass(slots=True)
 class _Known:
-    """A slice's last report, when it came, and the values of its interval. fresh: it came in the present interval."""
+    """A slice's latest report, its arrival time, and the values derived from it."""
 
     incarnation: int
     report: Report
@@ -47,10 +45,11 @@ class _Known:
     subscribe_ack: Histogram | None = None
     load: _Load | None = None
     fresh: bool = False
+    """Whether the report arrived in the current interval."""
 
 
 class Observer:
-    """Call `signals` once an interval. interval_ms: time between the reports of a slice."""
+    """Converts slice reports, which arrive every `interval_ms`, to signals. Call `signals` once per interval."""
 
     def __init__(self, interval_ms: int) -> None:
         self._interval_ms = interval_ms
@@ -62,10 +61,11 @@ class Observer:
     def signals(
         self, observed: Observed, *, placeable: int | None = None, cores: Mapping[str, float] | None = None
     ) -> Signals:
-        """Return the signals of the interval that ends now, which began with the last call.
+        """Return the signals for the time since the previous call.
 
-        placeable: as in Signals.
-        cores:     of each node, by its address; None if not known.
+        Args:
+            placeable: How many more slices can be placed, or None if unknown.
+            cores: Each node's core count by address, or None if unknown.
         """
         now_ms = observed.now_ms
         interval_ms = self._interval_ms if self._last_ms is None else max(now_ms - self._last_ms, 1)
@@ -134,7 +134,7 @@ class Observer:
     def _nodes(
         self, observed: Observed, slices: tuple[SliceSignals, ...], cores: Mapping[str, float]
     ) -> tuple[NodeSignals, ...]:
-        """Return all nodes, or none if it is not known how busy one with slices is."""
+        """Return the load of every node, or an empty tuple if the load of any node with slices is unknown."""
         told: dict[str, list[_Load]] = {one.host: [] for one in observed.slices.values()}
         for one in slices:
             peer = Peer(one.layer, one.slot)
@@ -151,12 +151,12 @@ class Observer:
             found.append(
                 NodeSignals(host=host, cores=number, busy=min(busy, number), slices=min(busy, number, slices_busy))
             )
-        if set(told) <= set(cores):  # else `cores` has other addresses for the nodes
+        if set(told) <= set(cores):  # otherwise `cores` uses different addresses for the same nodes
             found += [NodeSignals(host=host, cores=number) for host, number in cores.items() if host not in told]
         return tuple(sorted(found, key=lambda one: one.host))
 
     def _placement_s(self, observed: Observed) -> float | None:
-        """Return how long the operation took that has ended since the last call, None if none has."""
+        """Return the duration of the operation that finished since the previous call, or None if none did."""
         number = None if observed.last_done is None else observed.last_done[0]
         ended = self._begun and number != self._operation
         self._begun = True
@@ -190,7 +190,7 @@ def _load(earlier: Report | None, report: Report) -> _Load | None:
 
 
 def _spread(earlier: Report | None, report: Report) -> Spread | None:
-    """Return the match times of a publication; a spread with count 0 if there was none, None if it is not known."""
+    """Return the interval's match times per publication, or None if there is no earlier report to compare with."""
     if earlier is None:
         return None
     count, total_us = _counted(earlier, report, "match")
@@ -201,7 +201,7 @@ def _spread(earlier: Report | None, report: Report) -> Spread | None:
 
 
 def _counted(earlier: Report, report: Report, key: str) -> tuple[int, int]:
-    """Return how many values a histogram has got, and their sum in microseconds."""
+    """Return the number of samples added to a histogram between two reports, and their sum in microseconds."""
     *now, now_us = report.histograms.get(key, [0])
     *before, before_us = earlier.histograms.get(key, [0])
     return sum(now) - sum(before), now_us - before_us
@@ -216,9 +216,9 @@ def _difference(earlier: Report | None, report: Report, key: str) -> Histogram |
 
 
 def _publications_each(layer: str, counters: Mapping[str, int]) -> float:
-    """Return how many publications a message to this layer holds on average; a lane counts messages.
+    """Return the average publications per message to this layer, for converting a backlog to publications.
 
-    What goes to connection points are notifications and answers, and stays as it is.
+    The backlog of connection points consists of notifications and replies, and is not converted.
     """
     if layer == CONNECTION_POINT:
         return 1.0
@@ -228,6 +228,6 @@ def _publications_each(layer: str, counters: Mapping[str, int]) -> float:
 
 
 def _sum_of(values: list[float | None]) -> float | None:
-    """Return the sum, None if one is not known."""
+    """Return the sum, or None if any value is unknown."""
     known = [value for value in values if value is not None]
     return sum(known) if values and len(known) == len(values) else None

@@ -103,13 +103,13 @@ Row = dict[str, Any]
 
 
 class RecordingError(KittiwakeError):
-    """A recording that cannot be read; the text names it and what is wrong."""
+    """A recording of signals is unreadable or invalid."""
 
     code = "recording"
 
 
 def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
-    """Yield the rows of one interval."""
+    """Yield the table rows for one interval: the cluster's row, then one per slice."""
     yield {
         "at_s": at_s,
         "interval_s": signals.interval_s,
@@ -138,12 +138,11 @@ def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
 
 
 def table_of(rows: Iterable[Row]) -> pa.Table:
-    """Return rows as a table of SCHEMA."""
     return pa.Table.from_pylist(list(rows), schema=SCHEMA)
 
 
 def check_schema(schema: pa.Schema, name: str) -> None:
-    """Raise RecordingError, which names the file, if its schema cannot be read."""
+    """Raise RecordingError if the schema is not that of a supported recording. `name` identifies the file."""
     metadata = {key.decode(): value.decode() for key, value in (schema.metadata or {}).items()}
     version = metadata.get("kittiwake.recording")
     if version is None:
@@ -163,7 +162,7 @@ def check_schema(schema: pa.Schema, name: str) -> None:
 
 
 def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signals]]:
-    """Yield the intervals (unix seconds, signals) that rows make up. Raises: RecordingError, naming the recording."""
+    """Group rows into (Unix time, signals) pairs. Raises RecordingError if the rows are inconsistent."""
     last = float("-inf")
     for at_s, group in itertools.groupby(rows, key=lambda row: row["at_s"]):
         if at_s is None or at_s <= last:

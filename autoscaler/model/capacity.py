@@ -1,23 +1,21 @@
-"""How much the cluster can carry at any size, learned from how busy its slices were at the sizes that it has had.
+"""Predicts the cluster's throughput at any size from the busy time measured at past sizes.
 
-The model is that of `costs.py`: a few terms a layer, whose coefficients `least_squares.py` fits to useful time.
-From them follow, for a size that was never tried as well:
+`costs.py` defines a few cost terms per layer, and `least_squares.py` fits their coefficients. The model predicts:
 
-    utilisation    the busiest slice's useful share of its time, at a load
-    capacity       the publications a second at which a layer's busiest slice reaches a given utilisation; the cluster's
-                   is that of its weakest layer, or of the cores that all slices share if the machine has fewer
-    need           the smallest count of a layer that keeps to a utilisation, or why there is none; of matchers, the
-                   smallest grid
-    best_matchers  from which count on more matchers gain nothing, as another layer or the cores limit the cluster
+    utilisation    the fraction of time that a layer's busiest slice works at a given load
+    capacity       the publication rate at which that slice reaches a given utilisation. The cluster's capacity is
+        limited by its weakest layer or by the shared cores
+    need           the smallest layer size (or matcher grid) that stays within a target utilisation
+    best_matchers  the matcher count beyond which another layer or the cores are the bottleneck
+    confidence     the number of observations behind a prediction, and its expected error
 
-Layers are sized by useful time, not by delay, which grows too steeply near saturation (DS2, OSDI 2018, says the same of
-observed rates). `confidence` tells on how many observations a prediction is based, and how far off it may be.
+Layers are sized by busy time, not by latency, which grows too steeply near saturation (DS2, OSDI 2018, makes the same
+argument about observed rates).
 
-Slices of a layer are not equally busy. How much busier the busiest is than the average is followed on its own (`skew`)
-and taken to be the same at every size. That is right where one slot is always the busiest, and too much where two
-slices have uneven shares that even out among eight.
+The ratio of a layer's busiest slice to its average slice (`skew`) is tracked separately and assumed to be independent
+of the size. That overestimates the skew when uneven shares of two slices would even out among eight.
 
-Source: the term b*S/N and the speed-up by partitions follow the E-SilboPS paper's Figures 7 to 12 (Sensors 2017).
+The term b*S/N and the speed-up from partitions follow Figures 7 to 12 of the E-SilboPS paper (2017).
 """
 
 from __future__ import annotations
@@ -35,31 +33,31 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 NOISE_FLOOR = 0.01
 NOISE_SHARE = 0.05
-"""A second's useful share is taken to be off by a hundredth and by a twentieth of itself (standard deviation)."""
+"""The assumed standard deviation of a measured busy fraction is NOISE_FLOOR + NOISE_SHARE * the fraction."""
 
 OVERLOAD_NOISE = 0.2
-"""The same for an overloaded layer, whose batches are larger than usual."""
+"""The assumed standard deviation of the busy fraction of an overloaded layer, whose batches are unusually large."""
 
 LEAST_RATE = 1.0
-"""With fewer publications and fewer subscription changes a second nothing is learned: most work is then for neither."""
+"""Intervals with fewer publications and subscription changes per second are ignored, as idle overhead dominates."""
 
 SATURATED = 0.97
-"""A slice this busy may get more than it can process, so its useful share does not tell what the load costs."""
+"""At this busy fraction a slice may be saturated, so its busy time no longer reflects the offered load."""
 
 OVERLOADED = 0.9
-"""From this useful share on a layer may get more publications than it can process."""
+"""Minimum busy fraction at which a layer can count as overloaded."""
 
 WAITING_S = 0.05
-"""A layer is too small if more waits than comes in this time."""
+"""A busy layer is overloaded if its backlog exceeds this many seconds of input."""
 
 SKEW_SHARE = 0.02
-"""Weight of one observation in the running mean of busiest / average: it follows over a minute or two."""
+"""Weight of one observation in the moving average of the skew, which adapts within a minute or two."""
 
 COUNT_MAX = 2047
-"""Slots of a layer (`cluster.coordinator.target.MAX_SLOTS`)."""
+"""Maximum number of slices per layer (`cluster.coordinator.target.MAX_SLOTS`)."""
 
 VAGUE = 2.0
-"""An error above this multiple of the prediction is not printed as a number."""
+"""Relative errors above this value are described in words instead of printed as a percentage."""
 
 PLURAL = {
     CONNECTION_POINT: "connection points",
@@ -70,49 +68,48 @@ PLURAL = {
 
 
 class Observation(NamedTuple):
-    """One interval: average and greatest useful share (0 to 1) of the layers that reported whole.
-
-    overload: of matchers that could not keep up, the load that they did process and their average useful share. A
-              sudden flood of subscription changes gives no other observation, and would be answered with copies.
-    """
+    """The mean and maximum busy fraction (0 to 1) in one interval, for each layer whose slices all reported."""
 
     sizes: Sizes
     load: Load
     mean: Mapping[str, float]
     busiest: Mapping[str, float]
     overload: tuple[Load, float] | None = None
+    """If the matchers were overloaded, the load that they did process and their mean busy fraction.
+
+    A flood of subscription changes produces only such observations. Without them the model would add copies, which do
+    not help.
+    """
 
 
 @dataclass(frozen=True)
 class Need:
-    """How many slices it takes; count is None if no number will do. reason: a sentence either way.
-
-    grid: of matchers, the shape of `count`.
-    """
+    """The number of slices that a load requires, with an explanation for the operator."""
 
     count: int | None
+    """None if no number of slices is enough."""
     reason: str
     grid: Grid | None = None
+    """For the matcher layer, the partitions and copies that make up `count`."""
 
 
 class Confidence(NamedTuple):
-    """What a prediction rests on.
-
-    observations, sizes: how many, and at how many different sizes. error: standard deviation / prediction.
-    words: the same as a sentence.
-    """
+    """The evidence behind a capacity prediction."""
 
     observations: int
     sizes: int
+    """Number of distinct cluster sizes that were observed."""
     error: float
+    """Standard deviation divided by the prediction."""
     words: str
+    """The other fields as a sentence for the operator."""
 
 
 def observation(signals: Signals) -> Observation | None:
-    """Return the signals of an interval as an observation, None if it is of no use.
+    """Convert an interval's signals to an observation for the capacity model.
 
-    That is so during a transition, and without a rate or a count of subscriptions. A layer with a slice that did not
-    report or was saturated is left out.
+    Returns None during a transition, or if the publication rate or subscription count is missing. Layers with a
+    saturated or non-reporting slice are omitted.
     """
     rate, subscriptions = signals.publications_per_s, signals.subscriptions
     changes = signals.changes_per_s or 0.0
@@ -152,11 +149,12 @@ def size_key(sizes: Sizes) -> tuple[int, ...]:
 
 
 class CapacityModel:
-    """Learns from `observe`; the other methods predict.
+    """Learns each layer's costs from observations, and predicts utilisation and capacity.
 
-    first: coefficients before anything is measured.
-    cores: cores that all slices share, None if each slice has its own.
-    told:  a summary of interest was used for `first`.
+    Args:
+        first: The coefficients to use before anything is measured.
+        cores: Number of cores that all slices share, or None if each slice has its own.
+        from_interest: Whether `first` was derived from the output of `kittiwake analyse interest`.
     """
 
     def __init__(self, first: Coefficients | None = None, *, cores: float | None = None, told: bool = False) -> None:
@@ -173,18 +171,18 @@ class CapacityModel:
             for layer, names in NAMES.items()
         }
         self._skews = dict.fromkeys(LAYERS, 1.0)
-        self._skewed = dict.fromkeys(LAYERS, 1)  # observations in `_skews`; even shares count as the first
+        self._skewed = dict.fromkeys(LAYERS, 1)  # samples in `_skews`; the initial skew of 1 counts as one
         self._misfits = dict.fromkeys(LAYERS, 1.0)
 
     def observe(self, seen: Observation) -> None:
-        """Learn from one interval."""
+        """Update the fitted coefficients and the skew with one interval's measurements."""
         self.observations += 1
         key = size_key(seen.sizes)
         rate = seen.load.publications_per_s
         if seen.overload is not None:
             done, share = seen.overload
             row = [done.publications_per_s * term for term in terms(MATCHER, seen.sizes, done)]
-            self._fits[MATCHER].add(key, [*row, 0.0], share, OVERLOAD_NOISE)  # it never sleeps, so no wake-ups
+            self._fits[MATCHER].add(key, [*row, 0.0], share, OVERLOAD_NOISE)  # an overloaded matcher has no wake-ups
         for layer, share in seen.mean.items():
             row = [rate * term for term in terms(layer, seen.sizes, seen.load)]
             noise = NOISE_FLOOR + NOISE_SHARE * share
@@ -200,49 +198,49 @@ class CapacityModel:
                 self._skews[layer] += max(SKEW_SHARE, 1 / self._skewed[layer]) * (ratio - self._skews[layer])
 
     def coefficients(self) -> Coefficients:
-        """Return the present coefficients, in seconds."""
+        """Return the fitted cost coefficients of each layer, in seconds."""
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
 
     def skew(self, layer: str, count: int) -> float:
-        """Return how much busier the busiest of `count` slices is than their average, 1 or more."""
+        """Return the ratio of the busiest slice's load to the average of `count` slices (at least 1)."""
         return max(1.0, self._skews[layer]) if count > 1 else 1.0
 
     # Predictions for a size
 
     def busy(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Return the average slice's useful share with wake-ups, as it would report it; may be above 1."""
+        """Predict the average slice's busy fraction, including wake-up overhead. The result may exceed 1."""
         values = self._fits[layer].solve()
         return self.seconds(layer, sizes, load) * load.publications_per_s + wakes(layer, sizes, load) * values[-1]
 
     def seconds(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Return an average slice's useful time for each publication of the cluster, without wake-ups."""
+        """Predict an average slice's busy seconds per publication that enters the cluster, excluding wake-ups."""
         row = terms(layer, sizes, load)
         return sum(term * value for term, value in zip(row, self._fits[layer].solve(), strict=False))
 
     def work(self, partitions: int, load: Load) -> Work:
-        """Return what an average matcher has to do, if there are so many partitions and no copies."""
+        """Predict an average matcher's busy fractions with this many partitions and one copy of each."""
         sizes, rate = {MATCHER: partitions}, load.publications_per_s
         matching = rate * self.seconds(MATCHER, sizes, load._replace(changes_per_s=0.0))
         return Work(matching, rate * self.seconds(MATCHER, sizes, load) - matching)
 
     def utilisation(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Return the share of its time that the busiest slice needs, without wake-ups."""
+        """Predict the busiest slice's busy fraction, excluding wake-up overhead."""
         return self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load) * load.publications_per_s
 
     def capacity(self, layer: str, sizes: Sizes, load: Load, target: float = 1.0) -> float:
-        """Return the publications a second at which the layer's busiest slice reaches a utilisation."""
+        """Return the publication rate at which the layer's busiest slice reaches the `target` utilisation."""
         each = self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load)
         return target / each if each > 0 else math.inf
 
     def machine_capacity(self, sizes: Sizes, load: Load, target: float = 1.0) -> float:
-        """Return the publications a second at which all slices together use up the cores that they share."""
+        """Return the publication rate at which all slices together saturate their shared cores."""
         if self.cores is None:
             return math.inf
         each = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
         return target * self.cores / each if each > 0 else math.inf
 
     def whole(self, sizes: Sizes, load: Load, target: float = 1.0) -> tuple[float, str]:
-        """Return the cluster's capacity, and the layer that sets it (or "cores")."""
+        """Return the cluster's capacity in publications per second, and the bottleneck (a layer or "cores")."""
         found = {layer: self.capacity(layer, sizes, load, target) for layer in LAYERS}
         found["cores"] = self.machine_capacity(sizes, load, target)
         weakest = min(found, key=lambda name: found[name])
@@ -251,9 +249,9 @@ class CapacityModel:
     # Sizes for a load
 
     def need(self, layer: str, sizes: Sizes, load: Load, target: float, count_max: int = COUNT_MAX) -> Need:
-        """Return the smallest count of a layer that keeps its busiest slice to `target` (0 to 1).
+        """Return the smallest layer size at which the busiest slice stays within the `target` utilisation (0 to 1).
 
-        sizes: of the other layers.
+        The other layers keep their `sizes`.
         """
         if layer == MATCHER:
             return self.grid_need(self.grids(Bounds(most=count_max), load), load, target)
@@ -277,11 +275,11 @@ class CapacityModel:
         return Need(count, _keep(count, skew * (fixed + shared / count), load, target))
 
     def grids(self, bounds: Bounds, load: Load) -> list[Grid]:
-        """Return the matcher grids that are worth their processes at a load, smallest first."""
+        """Return the efficient matcher grids for a load, smallest first; see `efficient_grids`."""
         return efficient_grids(bounds, lambda partitions: self.work(partitions, load))
 
     def grid_need(self, grids: Sequence[Grid], load: Load, target: float) -> Need:
-        """Return the first of these grids that keeps its busiest matcher to `target` (0 to 1)."""
+        """Return the first grid in which the busiest matcher stays within the `target` utilisation (0 to 1)."""
         for grid in grids:
             busy = self.utilisation(MATCHER, grid.sizes, load)
             if busy <= target + 1e-9:
@@ -299,12 +297,13 @@ class CapacityModel:
         count_max: Mapping[str, int] | None = None,
         grids: Sequence[Grid] = (),
     ) -> dict[str, Need]:
-        """Return what each layer needs for a load; a layer that cannot do it has the count None.
+        """Return the size that each layer needs for a load.
 
-        Matchers first, as access points and exit points pay for each partition.
+        Matchers are sized first, because the work of access points and exit points grows with the partition count.
 
-        targets: for all layers, or of each.
-        grids:   those that matchers may have; by default all that are worth their processes.
+        Args:
+            targets: The target utilisation, for all layers or per layer.
+            grids: The allowed matcher grids. Defaults to all efficient grids.
         """
         limits = dict.fromkeys(LAYERS, COUNT_MAX) | dict(count_max or {})
         shares = dict.fromkeys(LAYERS, targets) if isinstance(targets, float) else targets
@@ -316,9 +315,9 @@ class CapacityModel:
         return needs
 
     def best_matchers(self, sizes: Sizes, load: Load, count_max: int = 64) -> Need:
-        """Return the count of matchers with the greatest capacity, the others as they are; the least of equals.
+        """Return the smallest matcher count that maximises the cluster's capacity, keeping the other layers' sizes.
 
-        Matchers are added as copies if `sizes` names the partitions, else as partitions.
+        Matchers are added as copies if `sizes` contains a partition count, and as partitions otherwise.
         """
         step = sizes.get(PARTITIONS, 1)
         counts = range(step, max(count_max, sizes[MATCHER]) + 1, step)
@@ -334,19 +333,19 @@ class CapacityModel:
             f"{best} carry {capacity:,.0f} publications/s; with more, {limit} would carry less or no more than that",
         )
 
-    # How sure the model is
+    # Confidence
 
     def seen(self, layer: str) -> int:
-        """Return how many observations of a layer there were."""
+        """Return the number of observations of a layer."""
         return self._fits[layer].seen
 
     def deviation(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Return the standard deviation of `seconds`."""
+        """Return the standard deviation of the cost per publication that `seconds` predicts."""
         row = [*terms(layer, sizes, load), 0.0]
         return self._fits[layer].deviation(row) * max(1.0, math.sqrt(self._misfits[layer]))
 
     def confidence(self, layer: str, sizes: Sizes, load: Load) -> Confidence:
-        """Return what a prediction for the layer at a size rests on."""
+        """Return the observation count and the relative error of a prediction for this layer and size."""
         fit = self._fits[layer]
         expected = self.seconds(layer, sizes, load)
         off = self.deviation(layer, sizes, load)

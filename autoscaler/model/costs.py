@@ -1,7 +1,7 @@
-"""What a publication costs in each layer, as a sum of few terms, and what the terms' coefficients are at first.
+"""The cost formula of each layer, and the default values of its coefficients.
 
-A slice's useful time a second, at L publications and C subscription changes a second, S subscriptions, rho
-notifications for each publication, n connection points, p access points, N partitions of K copies, and k exit points:
+With L publications and C subscription changes per second, S subscriptions, rho notifications per publication, n
+connection points, p access points, N partitions of K copies, and k exit points, a slice's busy fraction is:
 
     connection point    (L * (f + g*rho) + C * u) / n
     access point        (L * (f + d*N) + C * u) / p
@@ -11,22 +11,18 @@ notifications for each publication, n connection points, p access points, N part
     f    accept, stamp or release a publication       d    send it to one partition
     g    list or deliver one notification             c    join one partition's result
     a    receive and decode a publication             u    apply one subscription change
-    r    search the index                             b    one subscription that is scanned or matches
+    r    search the index                             b    scan or match one subscription
 
-Each slice also spends w * wakes(L + C); the copies of a partition share the wake-ups for publications.
+Matching time is sublinear in the subscriptions: an eighth of them still takes 0.3 to 0.5 of the time, which the three
+terms fit within a few percent. So partitions add little capacity, while copies divide all of the matching. The exit
+point's `a` should be near zero; the term exists so that measurements can show otherwise.
 
-A matcher's time is not linear in its subscriptions: with an eighth of them it still takes 0.3 to 0.5 of the time, which
-the three terms fit to within a few percent. So partitions add little capacity, and cost the access points and exit
-points more, while copies divide all of the matching. The exit point's `a`, which more of them do not share, is expected
-to be next to nothing, and is there so that measurements may show otherwise.
+Each slice also spends w * wakes(L + C) on waking up from idle, where wakes(L) = L * WAKES / (L + WAKES). The copies of
+a partition share the wake-ups for publications. At higher rates more publications share a wake-up: on two cores a
+matcher took 320 us per publication at 1,000 per second, but 2.6 us at 62,000 per second. Wake-ups therefore count when
+fitting measurements, but not when sizing a layer.
 
-wakes(L) is how often publications wake the process up; the more come, the more of them share one wake-up:
-L * WAKES / (L + WAKES). On a machine with two cores a matcher took 320 us a publication at 1,000 a second and 2.6 us at
-62,000 a second; with the first figure as `a` the limit would seem to be 3,000 a second. Wake-ups count as useful time
-in measurements, but not when a layer is sized, as they become fewer when there is more to do.
-
-The first coefficients are from the processor time by layer that `bench.sweep` measures, on a Xeon of 2.0 GHz; `u` is
-from the useful time while the clients of `bench.autoscale` subscribe.
+The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes from `bench.autoscale`.
 """
 
 from __future__ import annotations
@@ -43,13 +39,13 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 WAKES: Final = 1000.0
-"""Publications a second from which on half of them find the process awake."""
+"""The publication rate at which half of the publications find the process already awake."""
 
 Sizes = Mapping[str, int]
-"""Slices of each layer, for all of LAYERS; and `grid.PARTITIONS`, if matchers have copies."""
+"""The slice count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
 
 Coefficients = dict[str, dict[str, float]]
-"""Layer -> name of the coefficient -> seconds for one unit of its term."""
+"""Layer -> coefficient name -> seconds per unit of the coefficient's term."""
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {
     CONNECTION_POINT: ("f", "g", "u", "w"),
@@ -67,44 +63,43 @@ PRIOR: Final[Coefficients] = {
 
 SPREAD: Final = 30.0
 WAKE_SPREAD: Final = 2.0
-"""How far off the prior may be, as standard deviation / value. A subscription may cost a hundred times more than here
-(string patterns, another engine); a wake-up is the operating system's and costs about the same anywhere. So what rows
-leave open between the two goes to the wake-ups while there are few of anything else, and else to the work."""
+"""Relative standard deviations of the default coefficients, for work and for wake-ups.
+
+A subscription may cost a hundred times the default (string patterns), but a wake-up costs about the same everywhere.
+"""
 
 FLOOR: Final = 0.3
-"""No work costs less than this share of its prior. At low rates wake-ups are all that is seen, and work that is lost in
-their noise would be taken for none: a live cluster at 140 publications/s was found good for 128 million."""
+"""Lower bound of a work coefficient, as a fraction of its default.
+
+At low rates wake-up noise hides the work, and an unbounded fit would predict almost infinite capacity.
+"""
 
 HIT_SECONDS: Final = 4e-8
-"""A matcher's time for one match: opensense has 930 a publication, and takes 40 us."""
+"""Matcher time per match. The opensense workload has 930 matches per publication and takes 40 us."""
 
 BYTE_SECONDS: Final = 2e-9
-"""A matcher's time to decode one byte; an assumption, 1 us for 500 bytes."""
+"""Matcher time to decode one byte. Assumed, not measured: 1 us per 500 bytes."""
 
 
 class Load(NamedTuple):
-    """What the cluster has to do. Rates are per second, of the whole cluster.
-
-    notifications_per_publication: notifications handed to clients, for each publication.
-    changes_per_s: subscriptions opened, updated or closed.
-    """
+    """The workload of the whole cluster."""
 
     publications_per_s: float
     subscriptions: float
     notifications_per_publication: float = 0.0
     changes_per_s: float = 0.0
+    """Subscriptions opened, updated or closed per second."""
 
     def at(self, publications_per_s: float) -> Load:
-        """Return the part of this load that passes when only so many publications do: changes wait with them."""
+        """Return this load at another publication rate, scaling the subscription changes in proportion."""
         share = publications_per_s / self.publications_per_s if self.publications_per_s else 1.0
         return self._replace(publications_per_s=publications_per_s, changes_per_s=share * self.changes_per_s)
 
 
 def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
-    """Return a layer's terms in the order of NAMES, without `w`.
+    """Return a layer's cost terms in the order of NAMES, without the wake-up term `w`.
 
-    Their products with the coefficients add up to a slice's seconds for each publication of the cluster, including the
-    subscription changes that come with it.
+    Their dot product with the coefficients is a slice's busy seconds per publication, including subscription changes.
     """
     count, partitions, rho = sizes[layer], partitions_of(sizes), load.notifications_per_publication
     changes = load.changes_per_s / load.publications_per_s if load.publications_per_s else 0.0
@@ -120,14 +115,14 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
 
 
 def wakes(layer: str, sizes: Sizes, load: Load) -> float:
-    """Return the wake-ups a second that a load causes in a slice that has the time."""
+    """Return the wake-ups per second that a load causes in a slice that is not saturated."""
     events = load.publications_per_s + load.changes_per_s
     copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
     return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)
 
 
 class Interest(msgspec.Struct, frozen=True, kw_only=True):
-    """The summary that the analytics job `interest` writes; keys that are not here are its own business."""
+    """The workload summary written by `kittiwake analyse interest`. Other keys in that file are ignored."""
 
     publications_per_second: float
     matches_per_publication: float
@@ -136,11 +131,11 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def load(self) -> Load:
-        """The load that it speaks of, if each match went to a client of its own (fewer clients are less work)."""
+        """The summary as a load, assuming the worst case of one notification per match."""
         return Load(self.publications_per_second, self.subscriptions, self.matches_per_publication)
 
     def check(self) -> None:
-        """Raise ConfigError, which names the field, for what is no amount."""
+        """Raise ConfigError if a field is negative or not finite."""
         for field in self.__struct_fields__:
             value = getattr(self, field)
             if not 0 <= value < float("inf"):
@@ -148,7 +143,7 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_interest(document: Mapping[str, Any] | bytes) -> Interest:
-    """Return the summary that a document (or its JSON text) holds. Raises: ConfigError, which names the field."""
+    """Parse a workload summary from a mapping or JSON bytes. Raises ConfigError if a field is invalid."""
     try:
         summary = (
             msgspec.json.decode(document, type=Interest)
@@ -162,10 +157,10 @@ def read_interest(document: Mapping[str, Any] | bytes) -> Interest:
 
 
 def prior(interest: Interest | None = None) -> Coefficients:
-    """Return the coefficients that are expected before anything is measured.
+    """Return the cost coefficients to use before anything is measured.
 
-    With a summary of interest a matcher's share of a subscription is what its matches cost spread over all of them, and
-    its fixed part grows with the publications' size.
+    A workload summary raises the matcher's cost per subscription by the match rate, and its fixed cost by the
+    publication size.
     """
     found = {layer: dict(values) for layer, values in PRIOR.items()}
     if interest is not None:

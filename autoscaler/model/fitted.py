@@ -1,7 +1,7 @@
-"""Adapts the capacity model to the decider: implements `Capacity` of `decision.py`.
+"""Adapts the capacity model to the decider's `Capacity` interface.
 
-The decider does not know how many notifications a publication causes; the running mean of the past is used.
-Subscription changes are expected to go on as in the last few intervals.
+The decider supplies only the publication rate and the subscription count. Notifications per publication and the rate of
+subscription changes are moving averages of recent intervals.
 """
 
 from __future__ import annotations
@@ -19,27 +19,28 @@ from autoscaler.model.costs import Interest, Load, prior
 from autoscaler.model.speedup import Figures, Speedups, karp_flatt
 
 LEAST_OBSERVATIONS: Final = 5
-"""Nothing is predicted for a layer before so many intervals were observed."""
+"""Minimum number of observed intervals before the model makes predictions for a layer."""
 
 OFF_POINTS: Final = 0.1
 OFF_SHARE: Final = 0.3
-"""A predicted utilization may be off by so much, or by this share of itself (standard deviation)."""
+"""A predicted utilisation is used only if its standard deviation is within OFF_POINTS or within this fraction of it."""
 
 RECENT: Final = 0.02
-"""Weight of one interval in the running mean of notifications for each publication."""
+"""Weight of one interval in the moving average of notifications per publication."""
 
 CHANGE_INTERVALS: Final = 10
-"""Intervals in the mean of subscription changes: few, so that the initial subscribing soon stops counting."""
+"""Intervals in the average of subscription changes. Kept short, so that the burst at start-up soon drops out."""
 
 GAIN: Final = 0.01
-"""More slices help if they raise the capacity by at least this share."""
+"""Minimum relative capacity increase for additional slices to count as helpful."""
 
 
 class FittedCapacity:
-    """Learns from signals.
+    """A capacity model that is trained on the cluster's signals.
 
-    interest: what to expect before anything is measured, see `costs.prior`.
-    cores:    cores that all slices share; None if each has its own.
+    Args:
+        interest: A workload summary that sets the initial coefficients; see `costs.prior`.
+        cores: Number of cores that all slices share, or None if each slice has its own.
     """
 
     def __init__(self, interest: Interest | None = None, *, cores: float | None = None) -> None:
@@ -49,7 +50,7 @@ class FittedCapacity:
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Learn from one interval; one with a transition or without a rate teaches nothing."""
+        """Train the model on one interval. Intervals with a transition or without a publication rate are ignored."""
         if not signals.transition and (changes := signals.changes_per_s) is not None:
             self._changes.append(changes)
         seen = observation(signals)
@@ -62,19 +63,19 @@ class FittedCapacity:
         self.speedups.observe(seen, self.model)
 
     def load(self, rate: float, subscriptions: int) -> Load:
-        """Return the load of so many publications a second, with the notifications and changes that were seen."""
+        """Return the load at this publication rate, with the recently observed notification and change rates."""
         changes = sum(self._changes) / max(len(self._changes), 1)
         return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Return the best estimate of a matcher's work, however unsure the model is."""
+        """Estimate a matcher's busy fractions, regardless of the model's confidence."""
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
-        """Tell whether a prediction for these sizes at this load is exact enough to be used.
+        """Return whether a prediction for these sizes and this load is accurate enough to use.
 
-        It is not while work and wake-ups cannot be told apart, or far from the sizes that were observed. The decider
-        then uses what it measures alone.
+        The error is too large far from the observed sizes, or while the fit cannot separate work from wake-ups. The
+        decider then relies on measurements alone.
         """
         if self.model.seen(layer) < LEAST_OBSERVATIONS:
             return False
@@ -85,7 +86,7 @@ class FittedCapacity:
     def predict(
         self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
     ) -> Prediction | None:
-        """Say what the layer would be like with `size` slices; utilization is what its busiest slice would report."""
+        """Predict the layer's performance with `size` slices. The utilisation includes wake-up overhead."""
         then, load = {**sizes, layer: size}, self.load(rate, subscriptions)
         if not self.knows(layer, then, load):
             return None
@@ -112,7 +113,7 @@ class FittedCapacity:
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Say how many slices hold the utilization at that rate; wake-ups are not counted, as they make room."""
+        """Return the smallest size that stays within `utilization`, ignoring wake-ups, which decrease under load."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
@@ -129,14 +130,14 @@ class FittedCapacity:
     def can_help(
         self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
     ) -> bool | None:
-        """Return whether the layer carries more at the sizes `grown` than at `sizes`."""
+        """Return whether the layer has more capacity at the sizes `grown` than at `sizes`."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
         return self.model.capacity(layer, grown, load) > self.model.capacity(layer, sizes, load) * (1 + GAIN)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
-        """Return what the layer's figures at these sizes rest on, as a sentence."""
+        """Return a sentence for the operator about the observations behind the layer's predictions."""
         load = self.load(rate, subscriptions)
         words = self.model.confidence(layer, sizes, load).words
         if self.model.seen(layer) and not self.knows(layer, sizes, load):
@@ -144,15 +145,15 @@ class FittedCapacity:
         return words
 
     def confidence(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> Confidence:
-        """Return what the layer's figures at these sizes rest on."""
+        """Return the observation count and the relative error of the layer's predictions."""
         return self.model.confidence(layer, sizes, self.load(rate, subscriptions))
 
     def figures(self) -> list[Figures]:
-        """Return speed-up, efficiency and Karp-Flatt e measured at each size that was had."""
+        """Return the measured speed-up, efficiency and Karp-Flatt metric of each observed cluster size."""
         return self.speedups.figures(self.model)
 
     def _useful(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
-        """Return the layer's size at the first of these ascending sizes after which the next gains next to nothing."""
+        """Return the first layer size in the ascending `steps` beyond which capacity barely increases."""
         for sizes, grown in itertools.pairwise(steps):
             if self.model.capacity(layer, grown, load) <= self.model.capacity(layer, sizes, load) * (1 + GAIN):
                 return sizes[layer]

@@ -1,18 +1,13 @@
-"""Least squares for coefficients that have an expected value, the prior, and cannot be negative.
+"""Online least squares with a prior and lower bounds on the coefficients `theta`.
 
-The fit learns one measurement, a row, at a time, and forgets old ones slowly. `theta` are the coefficients.
+The fit works with phi = theta / prior, so that coefficients of very different magnitudes weigh the same. A coefficient
+that no measurement involves stays at its prior.
 
-Units: the fit works with phi = theta / prior, so that microseconds and picoseconds weigh the same. Before the first row
-phi is 1, with the given spread. A coefficient that no row has measured stays at its prior. If only the sum of two
-coefficients was ever measured, each gets a part in proportion to its prior.
+Measurements (rows) are accumulated in cells, one per combination of layer sizes. Within a cell only about the last
+RECENT rows count, so a slower machine is noticed within minutes. An inactive cell decays with a half-life of HALF_LIFE
+rows, so yesterday's measurements at another size still count. Plain exponential forgetting would lose them.
 
-Forgetting: rows are summed in cells, one for each combination of layer sizes. Within a cell only the last RECENT rows
-or so count, so that a machine that became slower is noticed within minutes. A cell that gets no rows loses half its
-weight in HALF_LIFE rows of other cells: what was measured with six matchers yesterday still counts today, even if the
-cluster had two matchers all day. Plain exponential forgetting over all rows would have lost it.
-
-Floors: no coefficient goes below a given share of its prior. The solution under this condition is exact: there are at
-most five coefficients, so every choice of those that stand at their floors can be tried, the last one first.
+The bounded solution is exact: with at most five coefficients, every set of active bounds can be tried.
 """
 
 from __future__ import annotations
@@ -26,16 +21,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 RECENT = 200.0
-"""Rows of one cell that count in full. With a row every two seconds these are the last seven minutes."""
+"""Effective number of rows per cell: about seven minutes at one row per two seconds."""
 
 HALF_LIFE = 40_000.0
-"""Rows in other cells after which a cell counts half. With a row every two seconds that is about a day."""
+"""Number of rows after which an inactive cell's weight halves: about a day at one row per two seconds."""
 
 STALE = 20
-"""The coefficients are computed anew after this many rows at the latest, and after each row while there are few."""
+"""Maximum number of rows between two solutions of the fit. Cells with few rows trigger a solution sooner."""
 
 MAX_CELLS = 64
-"""Cells kept; beyond, the one with the least weight is removed."""
+"""Maximum number of cells. The cell with the lowest weight is evicted first."""
 
 SLACK = 1e-9
 
@@ -44,28 +39,26 @@ Floats = NDArray[np.float64]
 
 @dataclass
 class Cell:
-    """The sums over all rows of one combination of sizes.
-
-    rows: how many rows count. touched: how many rows of all cells had come when this cell got its last one.
-    """
+    """The normal equations accumulated for one combination of layer sizes."""
 
     products: Floats
     targets: Floats
     rows: float = 0.0
+    """Effective number of rows, after decay."""
     touched: int = 0
+    """The fit's total row count when this cell was last updated."""
 
 
 @dataclass
 class LeastSquares:
-    """The coefficients of one layer.
-
-    prior:  their expected values, each above 0. spread: the standard deviation of each, divided by its prior.
-    floor:  the least value of each, divided by its prior; 0 if not given.
-    """
+    """Fits the cost coefficients of one layer."""
 
     prior: Sequence[float]
+    """The expected value of each coefficient. Must be positive."""
     spread: Sequence[float]
+    """Each coefficient's standard deviation, relative to its prior."""
     floor: Sequence[float] = ()
+    """Each coefficient's lower bound, relative to its prior. Defaults to 0."""
     cells: dict[Hashable, Cell] = field(default_factory=dict)
     seen: int = 0
     _solved: list[float] | None = None
@@ -80,7 +73,7 @@ class LeastSquares:
         assert len(self.spread) == len(self.prior), "each coefficient has its spread"
 
     def add(self, cell: Hashable, row: Sequence[float], target: float, noise: float) -> None:
-        """Learn that the sum of row[i] * theta[i] was `target`, with a standard deviation of `noise`, above 0."""
+        """Add the measurement `row @ theta = target`, whose standard deviation `noise` must be positive."""
         size = len(self.prior)
         assert len(row) == size, "a row has one entry a coefficient"
         self.seen += 1
@@ -106,17 +99,17 @@ class LeastSquares:
         return math.pow(0.5, (self.seen - cell.touched) / HALF_LIFE)
 
     def solve(self) -> list[float]:
-        """Return the coefficients, each at least its floor; the caller leaves the list as it is."""
+        """Return the fitted coefficients. The list is cached, so callers must not modify it."""
         if self._solved is None:
             products, targets = self._sums()
-            # As multiples above the floors none is below 0.
+            # Substitute phi = floor + above, which turns the bounds into above >= 0.
             above, self._kept = _minimum(products, targets - products @ self.floor, self._kept)
             self._solved = ((above + self.floor) * self.prior).tolist()
             self._since = 0
         return self._solved
 
     def deviation(self, row: Sequence[float]) -> float:
-        """Return the standard deviation of the sum of row[i] * theta[i] that follows from noise and prior."""
+        """Return the posterior standard deviation of the prediction `row @ theta`."""
         if self._inverted is None:
             self._inverted = np.linalg.inv(self._sums()[0])
         scaled = np.multiply(row, self.prior)

@@ -1,13 +1,13 @@
-"""What more matchers gain: speed-up, efficiency and the Karp-Flatt metric, from measurements at each size.
+"""Measured speed-up, efficiency and Karp-Flatt metric of the matcher layer at each size.
 
     S(m) = capacity with m matchers / capacity with one       E(m) = S/m       e(m) = (1/S - 1/m) / (1 - 1/m)
 
-e is the part of the work that cannot be divided among matchers. If e stays the same as m grows, that part is serial. If
-e rises with m, it is overhead, here that of sending each publication to all partitions (Karp and Flatt, CACM 33,
-1990; the E-SilboPS paper explains its Figure 12 in this way).
+e is the fraction of the work that matchers cannot share. A constant e indicates serial work. An e that rises with m
+indicates overhead, here from sending each publication to all partitions (Karp and Flatt, CACM 33, 1990; see also Figure
+12 of the E-SilboPS paper).
 
-m matchers are compared with a single one beside the same other layers and with about as many subscriptions. If that was
-never measured, the capacity model predicts it, and the result says so. Each grid of m matchers is a size of its own.
+The baseline is one matcher with the same other layers and a similar subscription count. If that was never measured, the
+capacity model predicts it. Different grids of m matchers are tracked separately.
 """
 
 from __future__ import annotations
@@ -22,39 +22,34 @@ from autoscaler.model.costs import Load, wakes
 from cluster.messages import MATCHER
 
 RECENT: Final = 0.01
-"""Weight of one observation in a size's running means."""
+"""Weight of one observation in the moving averages of a cluster size."""
 
 MAX_SIZES: Final = 64
-"""Sizes kept; beyond, the one with the fewest observations is removed."""
+"""Maximum number of cluster sizes tracked. The one with the fewest observations is evicted first."""
 
 ALIKE: Final = 0.25
-"""Measurements at two sizes are compared if their numbers of subscriptions differ by no more than this share."""
+"""Maximum relative difference in subscription count for two measurements to be comparable."""
 
 
 @dataclass
 class _Measured:
-    """Running means at one size.
-
-    shares: by layer, the share of its time that the busiest slice works, without wake-ups.
-    """
+    """Moving averages of the measurements at one cluster size."""
 
     load: Load
     shares: dict[str, float]
+    """Per layer, the busiest slice's busy fraction, excluding wake-ups."""
     observations: int = 0
 
     @property
     def capacity(self) -> float:
-        """Publications a second at which the busiest slice of the cluster would have no time left."""
+        """The publication rate that would saturate the cluster's busiest slice."""
         busiest = max(self.shares.values())
         return self.load.publications_per_s / busiest if busiest > 0 else float("inf")
 
 
 @dataclass(frozen=True)
 class Figures:
-    """What the cluster achieves at one size; capacity in publications a second.
-
-    karp_flatt: None for one matcher. base: "measured" or "predicted", the single matcher it is compared with.
-    """
+    """The capacity (publications per second) and the speed-up of one cluster size."""
 
     sizes: dict[str, int]
     subscriptions: float
@@ -63,24 +58,26 @@ class Figures:
     speedup: float
     efficiency: float
     karp_flatt: float | None
+    """None for a single matcher."""
     base: str
+    """Whether the single-matcher baseline was "measured" or "predicted"."""
 
 
 def karp_flatt(speedup: float, processors: float) -> float | None:
-    """Return the serial part that follows from a speed-up with this many processors; None for a single one."""
+    """Return the Karp-Flatt serial fraction for a speed-up, or None for a single processor."""
     if processors <= 1 or speedup <= 0:
         return None
     return (1 / speedup - 1 / processors) / (1 - 1 / processors)
 
 
 class Speedups:
-    """Measured capacities by size. `observe` takes in measurements, `figures` returns what follows from them."""
+    """Tracks the measured capacity of each cluster size, and derives speed-ups from it."""
 
     def __init__(self) -> None:
         self._measured: dict[tuple[int, ...], _Measured] = {}
 
     def observe(self, seen: Observation, model: CapacityModel) -> None:
-        """Take in the measurements of an interval; without effect if those of a layer are missing."""
+        """Record one interval's measurements. Ignored unless all layers were measured."""
         if len(seen.busiest) < len(LAYERS):
             return
         values = model.coefficients()
@@ -99,7 +96,7 @@ class Speedups:
             held.shares[layer] += weight * (share - held.shares[layer])
 
     def figures(self, model: CapacityModel) -> list[Figures]:
-        """Return what each measured size achieved, ascending by sizes."""
+        """Return the capacity and speed-up of each measured cluster size, smallest first."""
         found = []
         for key, held in sorted(self._measured.items()):
             sizes = dict(zip((*LAYERS, PARTITIONS), key, strict=True))
@@ -125,7 +122,7 @@ class Speedups:
 
 
 def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> Figures:
-    """Return what the model expects of a size, measured or not."""
+    """Return the capacity and speed-up that the model predicts for a cluster size."""
     capacity, _ = model.whole(sizes, load)
     base, _ = model.whole({**sizes, MATCHER: 1}, load)
     count = sizes[MATCHER]

@@ -1,10 +1,10 @@
-"""Simulates a cluster at other sizes with the capacity model, for closed-loop tests and for `autoscaler replay`.
+"""A queueing model of the cluster, for closed-loop tests and `kittiwake autoscaler replay`.
 
-`Queues` are the layers in a row: publications that come faster than a layer processes them wait before it, and the next
-layer gets fewer. `Resizing` is a change of size, one at a time; until it is done the old sizes serve.
+`Queues` models the layers as a pipeline with a backlog before each layer. `Resizing` models one resize at a time,
+during which the old sizes stay in effect.
 
-Not simulated: single publications (so delays near saturation are an estimate), publishers that are slowed down when the
-cluster is full, and the work of a change of size.
+The model omits individual publications (latency near saturation is an estimate), backpressure on publishers, and the
+work that a resize causes.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from autoscaler.model.costs import Load
 from cluster.messages import MATCHER
 
 NEARLY_ALL: Final = 0.999
-"""The highest utilisation in the formula for waiting times; publications beyond it wait as a backlog."""
+"""The cap on utilisation in the waiting time formula. Load beyond it accumulates as a backlog."""
 
 WORK_MS: Final = 0.5
-"""Mean time of an idle layer, in ms: a wake-up and its turn on a core (bench/README.md, delay at 1,000 a second)."""
+"""Mean latency of a nearly idle layer, measured at 1,000 publications per second."""
 
 BOUNDS: Final = np.array(DELAY_BOUNDS_MS)
 
@@ -37,12 +37,12 @@ LEAST_CAPACITY: Final = 1e-12
 
 @dataclass
 class Queues:
-    """Publications that wait before each layer."""
+    """The simulated backlog of publications before each layer."""
 
     waiting: dict[str, float] = field(default_factory=lambda: dict.fromkeys(LAYERS, 0.0))
 
     def step(self, seconds: float, rate: float, capacities: Mapping[str, float]) -> Passed:
-        """Let `rate` publications a second come for some seconds, at each layer's capacity (publications a second)."""
+        """Simulate `seconds` of input at `rate`. The rate and the capacities are in publications per second."""
         through, waits = {}, {}
         for layer in LAYERS:
             capacity = max(capacities[layer], LEAST_CAPACITY)
@@ -57,20 +57,20 @@ class Queues:
 
 @dataclass(frozen=True)
 class Passed:
-    """One step: publications a second that each layer did, and its wait (seconds) at the beginning and at the end."""
+    """The result of one simulation step: each layer's throughput, and its queueing seconds at the start and end."""
 
     through: dict[str, float]
     waits: dict[str, tuple[float, float]]
 
     @property
     def wait_s(self) -> tuple[float, float]:
-        """The wait of all layers together, at the beginning and at the end."""
+        """The total queueing time of all layers, at the start and at the end of the step."""
         return sum(begin for begin, _ in self.waits.values()), sum(end for _, end in self.waits.values())
 
 
 @dataclass
 class Resizing:
-    """The sizes, with the number of partitions (`grid.PARTITIONS`), and the change of them that is under way."""
+    """The simulated cluster's layer sizes and partition count, and the resize in progress."""
 
     sizes: dict[str, int]
     epoch: int = 1
@@ -81,16 +81,16 @@ class Resizing:
 
     @property
     def slices(self) -> dict[str, int]:
-        """The sizes of the layers alone."""
+        """The layer sizes, without the partition count."""
         return {layer: self.sizes[layer] for layer in LAYERS}
 
     @property
     def running(self) -> bool:
-        """An operation is under way."""
+        """Whether a resize is in progress."""
         return bool(self.targets)
 
     def begin(self, now_s: float, targets: Mapping[str, int], seconds: float) -> bool:
-        """Start to go to `targets`, which takes so long; False (and nothing done) while another one is under way."""
+        """Start a resize that takes `seconds`. Return False if another is in progress or nothing would change."""
         changes = {layer: count for layer, count in targets.items() if count != self.sizes[layer]}
         if self.running or not changes:
             return False
@@ -98,7 +98,7 @@ class Resizing:
         return True
 
     def advance(self, now_s: float) -> bool:
-        """Let time pass; True if an operation ended, whose time is then `placement_s` until the next call."""
+        """Advance the clock. Return True if a resize finished; `placement_s` then holds its duration."""
         self.placement_s = None
         if not self.targets or now_s < self.ends_s:
             return False
@@ -110,7 +110,7 @@ class Resizing:
 
 
 def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> SliceSignals:
-    """Return a slice with its even share of a load; the caller adds how busy it is."""
+    """Return the signals of a slice with an even share of the load. The caller fills in the busy fraction."""
     if layer != MATCHER:
         return SliceSignals(layer=layer, slot=slot, publications_per_s=load.publications_per_s / sizes[layer])
     grid = grid_of(sizes)
@@ -125,15 +125,15 @@ def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> Sli
 
 
 def silenced(one: SliceSignals) -> SliceSignals:
-    """Return what is known of a slice that does not report."""
+    """Return the signals of this slice as if it had not reported."""
     return SliceSignals(layer=one.layer, slot=one.slot, partition=one.partition)
 
 
 def delays(utilisations: Sequence[float], wait_s: tuple[float, float], count: int) -> Histogram:
-    """Return the delays of `count` notifications, as counts by bucket.
+    """Return a simulated latency histogram of `count` notifications.
 
-    Each layer adds WORK_MS / (1 - utilisation) on average (an M/M/1 queue's shape), together exponential; what waits as
-    a backlog is added to all, growing or shrinking evenly from the begin to the end of the interval.
+    Latency is exponentially distributed, and each layer adds WORK_MS / (1 - utilisation) to its mean, as in an M/M/1
+    queue. The backlog adds a wait that changes linearly from `wait_s[0]` to `wait_s[1]`.
     """
     mean = sum(WORK_MS / (1 - min(use, NEARLY_ALL)) for use in utilisations)
     late = np.maximum(BOUNDS[:, None] - _even(wait_s)[None, :], 0.0)
@@ -141,7 +141,7 @@ def delays(utilisations: Sequence[float], wait_s: tuple[float, float], count: in
 
 
 def spread_over(count: int, below: Sequence[float]) -> Histogram:
-    """Return `count` values as a histogram, given the share of them up to each bound."""
+    """Build a histogram of `count` samples from the cumulative fraction at each bucket bound."""
     counts, done = [], 0
     for share in below:
         upto = max(done, min(count, round(count * share)))
@@ -151,8 +151,10 @@ def spread_over(count: int, below: Sequence[float]) -> Histogram:
 
 
 def later(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> list[float]:
-    """Return the share of values up to each bound when each comes later: by a wait that goes evenly from wait_s[0] to
-    wait_s[1], and by an exponential time of mean extra_ms. Within a bucket values are taken as spread evenly.
+    """Return a histogram's cumulative fraction at each bucket bound after adding latency to every sample.
+
+    The added latency is a wait that changes linearly from `wait_s[0]` to `wait_s[1]`, plus an exponentially distributed
+    time with mean `extra_ms`. Samples are assumed to be uniform within a bucket.
     """
     parts = 16 if extra_ms > 0.1 else 1
     times = -extra_ms * np.log(1 - (np.arange(parts) + 0.5) / parts)
@@ -163,7 +165,7 @@ def later(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> li
 
 
 def _even(wait_s: tuple[float, float]) -> Floats:
-    """Return waits in ms that go evenly from the one to the other."""
+    """Return evenly spaced waits between `wait_s[0]` and `wait_s[1]`, in milliseconds."""
     begin, end = (1e3 * wait for wait in wait_s)
     parts = 8 if abs(end - begin) > 1 else 1
     return begin + (end - begin) * (np.arange(parts) + 0.5) / parts

@@ -1,18 +1,16 @@
 """Simulates what a policy would have done on recorded signals.
 
-First a capacity model is fitted to the whole recording. Then the policy's decider and controller, which are those of a
-live cluster, get one interval after the other:
+A capacity model is first fitted to the whole recording. Then the real decider and controller process each interval:
 
-    measured    the policy has the recorded sizes, and gets the recorded signals
-    predicted   it has other sizes. Useful time, backlog and match time come from the model, corrected by its error at
-                the recorded sizes in the same interval. Delays are those of the last interval in which the recorded
-                cluster had time to spare, plus the waiting times of the model.
+    measured    the policy chose the recorded sizes, and gets the recorded signals
+    predicted   the policy chose other sizes. Busy time, backlog and match time come from the model, corrected by its
+                error at the recorded sizes. Latency is that of the last lightly loaded interval plus modelled queueing
 
-What this cannot tell:
-* what publishers wanted to send while the recorded cluster was too small and slowed them down (`saturated_s`);
-* how a live cluster would slow publishers down where the policy's is too small: here publications wait (`waited_s`);
-* what a change of size costs;
-* how good the model is at sizes that the recording does not have (`error`).
+A replay cannot show:
+* the demand that backpressure hid while the recorded cluster was saturated (`saturated_s`);
+* backpressure in the simulated cluster, where publications queue up instead (`waited_s`);
+* the cost of a resize;
+* the model's accuracy at sizes that are not in the recording (`error`).
 """
 
 from __future__ import annotations
@@ -49,27 +47,27 @@ from autoscaler.stages.forecast import PolicyForecast
 from cluster.messages import CONNECTION_POINT, EXIT_POINT
 
 OPERATION_S: Final = 5.0
-"""How long an operation takes where the recording has none."""
+"""The assumed duration of a resize if the recording contains none."""
 
 SPARE: Final = 0.75
-"""With its busiest slice no busier than this a cluster has time to spare: its delays are those of an idle queue."""
+"""Up to this utilisation of its busiest slice, a cluster's latency is assumed to include no queueing."""
 
 SATURATED: Final = 0.95
 OFF: Final = (0.5, 2.0)
-"""The model's values are corrected by a factor within these limits."""
+"""Bounds of the factor that corrects the model's predictions towards the measurements."""
 
 WAIT_S: Final = 1.0
-"""When publications wait for so long, a live cluster slows publishers down."""
+"""The queueing time at which a live cluster would apply backpressure to publishers."""
 
 POINTS: Final = 4000
-"""Points of a trace; of longer recordings every second, third, ... interval is kept."""
+"""Maximum number of points in a trace. Longer recordings are downsampled."""
 
 Intervals = Iterable[tuple[float, Signals]]
 
 
 @dataclass(frozen=True)
 class Point:
-    """One moment, for plots. p99_ms: None where nothing was delivered."""
+    """One sample for plotting. `p99_ms` is None if nothing was delivered."""
 
     at_s: float
     rate: float | None
@@ -80,7 +78,7 @@ class Point:
 
 @dataclass
 class Trace:
-    """Moments of a run, in the order of time."""
+    """The samples of one run in time order, for plotting."""
 
     name: str
     points: list[Point] = field(default_factory=list)
@@ -88,7 +86,7 @@ class Trace:
 
 @dataclass
 class Fit:
-    """A recording: the capacity model that was fitted to it, and its totals."""
+    """The capacity model fitted to a recording, and the recording's totals."""
 
     capacity: FittedCapacity
     first_s: float
@@ -99,10 +97,10 @@ class Fit:
     operations: int
     saturated_s: float
     delays_s: float
-    """Seconds of which the recording has delays."""
+    """Seconds of the recording that have latency histograms."""
 
     error: float
-    """How far off the model may be at the recorded sizes: the worst layer's standard deviation / prediction."""
+    """The worst layer's relative standard deviation at the recorded sizes."""
 
     words: str
 
@@ -117,7 +115,7 @@ class ReplayResult:
     measured_s: float = 0.0
     predicted_s: float = 0.0
     waited_s: float = 0.0
-    """Seconds of those predicted in which publications waited for WAIT_S or longer."""
+    """Simulated seconds in which publications were queued for at least WAIT_S."""
 
 
 def fit(intervals: Intervals) -> Fit | None:
@@ -163,7 +161,7 @@ def fit(intervals: Intervals) -> Fit | None:
 
 
 def recorded(intervals: Intervals, plant: Fit, yardstick: ScalingPolicy) -> ReplayResult:
-    """Return the result of the recorded cluster itself."""
+    """Score the recorded cluster itself, as a baseline for the replayed policies."""
     run = ReplayResult("as recorded", Scorecard(yardstick), Trace("as recorded"))
     stride = -(-plant.intervals // POINTS)
     for place, (at_s, signals) in enumerate(intervals):
@@ -182,9 +180,11 @@ def replay(
     yardstick: ScalingPolicy,
     advance: Callable[[], None] = lambda: None,
 ) -> ReplayResult:
-    """Return the result that a policy would have had; its `mode` and `paused` are ignored.
+    """Simulate a policy on a recording, ignoring its `mode` and `paused` settings.
 
-    yardstick: the policy with the objectives and prices that it is judged by. advance: called after each interval.
+    Args:
+        yardstick: The policy whose objectives and prices are used for scoring.
+        advance: A progress callback, called after each interval.
     """
     forecast: Forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
     controller = Controller(Decider(policy, FittedCapacity(policy.capacity.known), forecast))
@@ -235,7 +235,7 @@ class _Cluster:
         self._subscriptions = 0
 
     def step(self, at_s: float, signals: Signals) -> tuple[Signals, bool]:
-        """Return the interval as the policy would have seen it, and whether that is a prediction."""
+        """Return an interval's signals at the simulated sizes, and whether they are predicted instead of measured."""
         running = self.resizing.running
         self.ended = self.resizing.advance(at_s)
         if signals.subscriptions is not None:
@@ -253,7 +253,7 @@ class _Cluster:
         return Load(rate, self._subscriptions, notifications / rate if rate else 0.0, signals.changes_per_s or 0.0)
 
     def _learn(self, signals: Signals) -> None:
-        """Remember the model's error, and the delays if the cluster had time to spare."""
+        """Update the model's correction factors, and save the latency histograms if the cluster was lightly loaded."""
         if signals.transition or not signals.publications_per_s:
             return
         load = self._load(signals)
@@ -298,7 +298,7 @@ class _Cluster:
         )
 
     def _room(self, signals: Signals) -> int:
-        """Return how many slices there is room for: the recorded room, and what the recorded cluster has more of."""
+        """Return how many more slices can be placed: the recorded number, adjusted for the simulated sizes."""
         more = sum(signals.sizes.values()) - sum(self.resizing.slices.values())
         return max(0, (signals.placeable or 0) + more)
 
@@ -309,7 +309,7 @@ class _Cluster:
         silent = count if before and silent == len(before) else min(silent, count - 1)
         work = self._model.seconds(layer, sizes, then) * rate
         mean = self._model.busy(layer, sizes, then) * self._off[layer]
-        # Wake-ups make room for work: a slice that could not do without them is not for that reason full.
+        # Wake-up overhead decreases under load, so it alone must not saturate a slice.
         mean = min(mean, max(work * self._off[layer], 0.9))
         busiest = mean * self._model.skew(layer, count)
         others = mean if count == 1 else max(0.0, (mean * count - busiest) / (count - 1))
@@ -335,7 +335,7 @@ class _Cluster:
         return found
 
     def _slower(self, signals: Signals, load: Load) -> float:
-        """Return a matcher's time for a publication with these partitions / with the recorded ones."""
+        """Return the ratio of the match time with the simulated partition count to that with the recorded count."""
         recorded, now = (
             self._model.work(grid_of(one).partitions, load) for one in (signals.shape, self.resizing.sizes)
         )
@@ -358,9 +358,9 @@ class _Cluster:
 
 
 def _nodes(signals: Signals, slices: Iterable[SliceSignals]) -> tuple[NodeSignals, ...]:
-    """Return the nodes as these slices, instead of those that were recorded, would have kept them busy.
+    """Return the nodes' load with the simulated slices in place of the recorded ones.
 
-    What others took stays; what slices take more or less is shared among the nodes by their cores.
+    The difference is distributed in proportion to the nodes' cores. Load from other programs is unchanged.
     """
     more = sum(one.useful_share or 0.0 for one in slices) - sum(one.useful_share or 0.0 for one in signals.slices)
     cores = sum(node.cores for node in signals.nodes if node.busy is not None)
@@ -386,7 +386,7 @@ def _together(slices: Iterable[SliceSignals], ratio: float) -> Spread | None:
 
 
 def _bytes(slices: Iterable[SliceSignals]) -> float:
-    """Return the bytes of a message that waits, as far as any did."""
+    """Return the average size of a queued message, or 0 if there was no backlog."""
     messages = sum(one.backlog_messages or 0 for one in slices)
     return sum(one.backlog_bytes or 0 for one in slices) / messages if messages else 0.0
 

@@ -1,9 +1,9 @@
-"""Counts what a policy achieved in a run, so that simulated, replayed and live runs can be compared.
+"""Scores a policy's run, so that simulated, replayed and live runs can be compared.
 
-transitions     changes of sizes; `steps` counts the replicas that they started or stopped
-missed_minutes  per objective, whole minutes in which more than the allowed share of values was above its target
-replica_hours   per layer; cost: at the policy's prices
-oscillations    changes of a layer against the direction of its last one, less than WINDOW_S after it
+transitions     number of resizes; `steps` sums the changes of the layer sizes
+missed_minutes  per objective, minutes in which too many latencies exceeded the target
+replica_hours   per layer; `cost` applies the policy's prices to them
+oscillations    resizes that reverse a layer's previous resize within WINDOW_S
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MINUTE_S: Final = 60.0
 
 @dataclass
 class Scorecard:
-    """Add intervals in the order of time; read the fields at any time. `finish` counts the last, broken minute."""
+    """The running totals of one run. Add intervals in time order, and call `finish` to count the last minute."""
 
     policy: ScalingPolicy
     transitions: int = 0
@@ -32,7 +32,7 @@ class Scorecard:
     replica_hours: dict[str, float] = field(default_factory=lambda: dict.fromkeys(LAYERS, 0.0))
     missed_minutes: dict[str, float] = field(default_factory=dict)
     late: dict[str, float] = field(default_factory=dict)
-    """Per objective the values above its target."""
+    """Per objective, the number of latencies above its target."""
 
     def __post_init__(self) -> None:
         self._sizes: dict[str, int] | None = None
@@ -52,7 +52,7 @@ class Scorecard:
         delay: Histogram | None,
         subscribe_ack: Histogram | None = None,
     ) -> None:
-        """Take in an interval that ended at `at_s`, with the sizes that served in it."""
+        """Add an interval that ended at `at_s`, with the layer sizes that were in effect."""
         self.seconds += interval_s
         for layer in LAYERS:
             self.replica_hours[layer] += sizes[layer] * interval_s / 3600
@@ -85,7 +85,7 @@ class Scorecard:
             self._turns[layer] = (at_s, change)
 
     def finish(self) -> None:
-        """Judge the minute that has been gathered."""
+        """Check the current minute's latencies against the objectives, and start a new minute."""
         for objective in self.policy.slo:
             counts = self._delays.get(objective.name)
             above = None if counts is None else share_above(counts, objective.target)
@@ -95,11 +95,11 @@ class Scorecard:
 
     @property
     def cost(self) -> float:
-        """What the replicas cost, in the policy's currency."""
+        """The total cost of all replica hours, in the policy's currency."""
         prices = self.policy.cost.replica_hour
         return sum(hours * float(getattr(prices, layer)) for layer, hours in self.replica_hours.items())
 
     @property
     def missed(self) -> float:
-        """Minutes missed of the worst objective."""
+        """The highest number of missed minutes of any objective."""
         return max(self.missed_minutes.values(), default=0.0)

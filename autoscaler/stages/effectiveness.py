@@ -1,15 +1,14 @@
-"""Judges each growth by its gain, and blocks a layer's growth for load while growth does not help.
+"""Measures whether each scale-out helped, and blocks further load-driven growth of the layer if it did not.
 
-gain       the share of the expected gain that a growth brought. Expected is what the capacity model predicts; without a
-           model, that work is divided among the slices. The gain is measured by the work that a publication costs the
-           busiest slice: rate and delay would mislead, as more may come in, and queues may still be long. For a layer
-           that is overloaded before and after it is measured by the publications that the layer processes.
-block      a growth that gained less than `min_gain` blocks the layer's growth for load for `block_s`, the next one in a
-           row for twice as long, at most BLOCKS_MAX times `block_s`. A growth that gained enough ends the row.
-changes    where the rate, the subscriptions or the size have changed by a factor of CHANGED, or the layer has shrunk or
-           has become overloaded, the row is forgotten: the block lasts `block_s` from when it began.
+The gain is the measured improvement divided by the improvement that the capacity model predicted (linear scaling if
+there is no model). It is measured as the busiest slice's time per publication, because rate and latency also depend on
+the input and the backlog. For a layer that is overloaded both before and after, it is measured as throughput.
 
-Connection points are not judged, as clients stay where they are connected and another one only helps later clients.
+A gain below `min_gain` blocks growth for `block_s`. The duration doubles with each consecutive ineffective scale-out,
+up to BLOCKS_MAX times. The backoff resets after an effective scale-out, when the rate, subscription count or size
+changes by a factor of CHANGED, and when the layer shrinks or becomes overloaded.
+
+Connection points are exempt: clients stay connected where they are, so a new one only helps later clients.
 """
 
 from __future__ import annotations
@@ -25,33 +24,31 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
-"""The longest block lasts so many times as long as the first one."""
+"""Maximum duration of a growth block, as a multiple of `block_s`."""
 CHANGED = 2.0
 
 
 class Trial(NamedTuple):
-    """A growth whose gain is to be judged.
-
-    size, grown:      the layer's size before and after.
-    before, promised: useful share of the busiest slice for one publication a second: measured before, expected after.
-    done:             publications a second that an overloaded layer processed before; None for any other layer.
-    times:            how many times as many were expected after.
-    rate:             publications a second before.
-    """
+    """A scale-out from `size` to `grown` slices whose gain has not been measured yet."""
 
     begun_s: float
     layer: str
     size: int
     grown: int
     before: float
+    """The busiest slice's measured seconds per publication before the scale-out."""
     promised: float
+    """The busiest slice's predicted seconds per publication afterwards."""
     done: float | None
+    """Publications processed per second before the scale-out, if the layer was overloaded."""
     times: float
+    """The predicted factor of throughput increase."""
     rate: float
+    """Incoming publications per second before the scale-out."""
 
 
 class Block(msgspec.Struct, frozen=True, kw_only=True):
-    """Growth was ineffective `times` in a row, the last time at this size and load. since_s: when that was judged."""
+    """A block on a layer's growth after `times` consecutive ineffective scale-outs, with the size and load then."""
 
     since_s: float
     times: int
@@ -61,23 +58,23 @@ class Block(msgspec.Struct, frozen=True, kw_only=True):
     overloaded: bool = False
 
     def lasts_s(self, first_s: float) -> float:
-        """Return how long it blocks. first_s: how long the first one in a row does."""
+        """Return the block's duration: `first_s`, doubled for each further ineffective scale-out."""
         return float(first_s * min(2 ** (self.times - 1), BLOCKS_MAX))
 
 
 class Effectiveness:
-    """Judges growths; says when a layer must not grow for load."""
+    """Measures the gain of scale-outs, and blocks load-driven growth after ineffective ones."""
 
     def __init__(self, guards: Guards) -> None:
         self._guards = guards
         self._trials: dict[str, Trial] = {}
         self.blocks: dict[str, Block] = {}
-        """By layer, also those that have ended; `Controller.memory` keeps them over a restart."""
+        """Growth blocks by layer, including expired ones. `Controller.memory` persists them."""
 
     def begin(self, now_s: float, layer: str, targets: Mapping[str, int], scene: Scene) -> None:
-        """Remember a growth that was decided, to judge it when the sizes show that it has happened.
+        """Record the measurements before a scale-out, to compute its gain later.
 
-        targets: the new sizes, with the number of partitions if the matchers change.
+        `targets` has the new sizes, plus the partition count if the matcher layer changes.
         """
         self._trials.pop(layer, None)
         size, grown = scene.sizes[layer], targets[layer]
@@ -85,7 +82,7 @@ class Effectiveness:
         if not self._guards.min_gain or busy is None or not rate or grown <= size or layer == CONNECTION_POINT:
             return
         done = scene.history.processed(layer) if scene.overloaded(layer) else None
-        before = busy / (done or rate)  # what comes to an overloaded layer is more than it is busy with
+        before = busy / (done or rate)  # an overloaded layer processes less than its input rate
         promised, times = before * size / grown, grown / size
         subscriptions = scene.history.last.subscriptions
         if subscriptions is not None:
@@ -97,16 +94,18 @@ class Effectiveness:
         self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times, rate)
 
     def judge(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
-        """Judge growths that have had enough time; return a sentence for each finding.
+        """Evaluate completed scale-outs, and return a note for the operator about each finding.
 
-        settled_s: when the last transition was over. matured: enough was seen since.
+        Args:
+            settled_s: When the last transition ended.
+            matured: Whether enough intervals have been measured since then.
         """
         said = self._forget(now_s, scene)
         for layer, trial in list(self._trials.items()):
             if settled_s is None or settled_s < trial.begun_s:
                 continue
             if not matured and (trial.done is not None or not scene.overloaded(layer)):
-                continue  # a layer that has become overloaded cannot be judged, so it need not wait
+                continue  # a newly overloaded layer gives no usable measurement, so it does not wait
             del self._trials[layer]
             rate = scene.rate
             gain = _gain(trial, scene)
@@ -130,7 +129,7 @@ class Effectiveness:
         return said
 
     def _forget(self, now_s: float, scene: Scene) -> list[str]:
-        """Forget rows where load or size have changed; return a sentence for each block that ends by that."""
+        """Reset the backoff of layers whose load or size has changed. Return a note for each shortened block."""
         said = []
         for layer, block in list(self.blocks.items()):
             why = self._elsewhere(layer, block, scene)
@@ -147,7 +146,7 @@ class Effectiveness:
         return said
 
     def _elsewhere(self, layer: str, block: Block, scene: Scene) -> str:
-        """Return what has changed so much that the block no longer says anything; empty if nothing has."""
+        """Describe the change of load or size that makes a growth block obsolete, or return an empty string."""
         size, rate, subscriptions = scene.sizes[layer], scene.rate, scene.history.last.subscriptions
         if size < block.size:
             return f"it has shrunk from {block.size} to {size}"
@@ -162,14 +161,13 @@ class Effectiveness:
         return ""
 
     def _left_s(self, now_s: float, block: Block) -> float:
-        """Return how long it still blocks."""
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
     def against(self, now_s: float, settled_s: float | None, layer: str) -> Against | None:
-        """Return why the layer must not grow for load now, None if it may."""
+        """Return the reason why the layer must not grow for load now, or None if it may."""
         block = self.blocks.get(layer)
         if block is not None and block.since_s > now_s:
-            # Stored by a process whose clock was ahead.
+            # The block was saved by a process whose clock was ahead.
             block = self.blocks[layer] = msgspec.structs.replace(block, since_s=now_s)
         left_s = 0.0 if block is None else self._left_s(now_s, block)
         if block is not None and left_s > 0:
@@ -183,20 +181,20 @@ class Effectiveness:
 
 
 def _gain(trial: Trial, scene: Scene) -> float | None:
-    """Return the share of the expected gain that a growth has brought; None if that cannot be told."""
+    """Return the fraction of the predicted gain that a scale-out achieved, or None if it cannot be measured."""
     layer = trial.layer
     busy, rate = scene.history.busiest(layer), scene.rate
     if scene.sizes[layer] != trial.grown or busy.value is None or not busy.whole or not rate:
-        return None  # the size is another one, or signals are missing
+        return None  # the size has changed again, or signals are missing
     if scene.overloaded(layer):
         done = scene.history.processed(layer)
         if not trial.done or done is None or trial.times <= 1:
-            return None  # it was not overloaded before, or its output is not known
+            return None  # no throughput from before and after to compare
         return (done / trial.done - 1) / (trial.times - 1)
     if rate * CHANGED <= trial.rate:
-        return None  # wake-ups weigh more on each of fewer publications, and would hide the gain
+        return None  # at a much lower rate, wake-up overhead would hide the gain
     if trial.promised >= trial.before:
-        return None  # no gain was expected: it grew for another reason than load
+        return None  # no gain was expected, because the layer did not grow for load
     return (trial.before - busy.value / rate) / (trial.before - trial.promised)
 
 

@@ -1,15 +1,12 @@
-"""Predicts the publication rate, so that a layer has grown by the time that it is needed.
+"""Forecasts the publication rate, so that a layer can grow before the load arrives. It never shrinks a layer.
 
-A forecast can only make a layer larger.
-
-    linear          the trend of the look-back period, by least squares; one that may be noise counts as none
-    holt_winters    level, trend and a season of BINS parts (a day: 5 minutes each), additive. Until the first season is
-                    over only `linear` counts, then the larger of both, which notices a peak that comes earlier than
-                    yesterday
-    schedule        only the sizes that the policy's crons ask for
+    linear          least-squares trend over the look-back period, ignored unless statistically significant
+    holt_winters    additive level, trend and season of BINS bins. Uses `linear` during the first season, and then
+                    the larger of both forecasts, to catch a peak that comes early
+    schedule        only the minimum sizes of the policy's cron schedule
     none            no forecast
 
-Source: Holt (1957), Winters, Management Science 6 (1960); the additive form with one step's smoothing at a time.
+Sources: Holt (1957); Winters, Management Science 6 (1960).
 """
 
 from __future__ import annotations
@@ -25,40 +22,42 @@ from autoscaler.policy import ForecastPolicy, Scheduled
 from cluster.errors import ConfigError
 
 BINS: Final = 288
-"""Parts of a season: 5 minutes of a day."""
+"""Number of bins per season: 5 minutes each for a season of one day."""
 
 LEVEL: Final = 0.3
 TREND: Final = 0.01
 SEASON: Final = 0.2
-"""How much of a part's surprise goes to the level, of a change of level to the trend, of the rest to the season."""
+"""The Holt-Winters smoothing factors for level, trend and season."""
 
 SIGNIFICANT: Final = 4.5
-"""A slope is a trend if without one it is as unlikely as so many standard deviations of a normal variable: one answer
-in 150,000. With 3, one in 370, a policy that looks each two seconds saw a trend in noise every quarter of an hour."""
+"""The z-score above which a slope counts as a trend: one false positive in 150,000 evaluations.
+
+A threshold of 3 would find a trend in noise every 15 minutes at one evaluation per two seconds.
+"""
 
 LEAST_POINTS: Final = 5
 MAX_POINTS: Final = 4096
-"""Points that a trend needs, and those that are kept at most."""
+"""Minimum and maximum number of samples for a linear trend."""
 
 BOUND: Final = 2.0
-"""No forecast is above this multiple of the greatest rate seen in the look-back period or in the season."""
+"""A forecast is capped at this multiple of the peak rate in the look-back period or season."""
 
 
 class Linear:
-    """The trend over a period; `add` times ascend."""
+    """Forecasts the rate by linear regression over a sliding window."""
 
     def __init__(self, period_s: float) -> None:
         self.period_s = period_s
         self._points: deque[tuple[float, float]] = deque(maxlen=MAX_POINTS)
 
     def add(self, at_s: float, rate: float) -> None:
-        """Take in one rate."""
+        """Add a rate sample. Timestamps must not decrease."""
         self._points.append((at_s, rate))
         while self._points[0][0] < at_s - self.period_s:
             self._points.popleft()
 
     def ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the greatest rate that the trend passes from now until the horizon; None for too few points."""
+        """Return the trend line's peak rate within the horizon, or None if there are too few samples."""
         points = [(at, rate) for at, rate in self._points if at >= now_s - self.period_s]
         count = len(points)
         if count < LEAST_POINTS:
@@ -79,10 +78,9 @@ class Linear:
 
 
 def _normal(value: float, error: float, freedom: int) -> float:
-    """Return the value as standard deviations of a normal variable that is as unlikely, its own error being an estimate
-    with so many degrees of freedom: with three, one time in 17 noise is 3 errors from 0, not one in 370.
+    """Convert the t statistic `value / error` with `freedom` degrees of freedom to the equally likely z-score.
 
-    Source: Wallace, Annals of Mathematical Statistics 30 (1959); off by less than 1 % here.
+    Uses the approximation of Wallace, Annals of Mathematical Statistics 30 (1959), which is within 1 % here.
     """
     if error <= 0:
         return math.inf if value else 0.0
@@ -91,7 +89,7 @@ def _normal(value: float, error: float, freedom: int) -> float:
 
 
 class HoltWinters:
-    """Additive triple smoothing over parts of a season; rates are averaged over a part before they count."""
+    """Additive Holt-Winters forecast. Rates are averaged per bin before they are smoothed."""
 
     def __init__(self, season_s: float, bins: int = BINS) -> None:
         self.step_s = season_s / bins
@@ -100,7 +98,7 @@ class HoltWinters:
         self._forget()
 
     def _forget(self) -> None:
-        """Start anew. _first: means of the parts of the first season, until it is whole; then _season has them."""
+        """Reset the model. `_first` collects the bin means of the first season, which then initialise `_season`."""
         self._first: list[float | None] = []
         self._season: list[float] = []
         self._level = 0.0
@@ -110,11 +108,11 @@ class HoltWinters:
 
     @property
     def ready(self) -> bool:
-        """A whole season was seen."""
+        """Whether a full season has been observed."""
         return bool(self._season)
 
     def add(self, at_s: float, rate: float) -> None:
-        """Take in one rate; times ascend. A part without any is passed over, two seasons without any start anew."""
+        """Add a rate sample. Empty bins are skipped, and a gap of two seasons resets the model."""
         position = int(at_s // self.step_s)
         if self._bin is None:
             self._bin = position
@@ -147,7 +145,7 @@ class HoltWinters:
     def _begin(self, position: int) -> None:
         known = [mean for mean in self._first if mean is not None]
         if len(known) < self.bins // 2:
-            del self._first[0]  # more holes than parts: wait until half of a season is known
+            del self._first[0]  # wait until at least half of a season's bins have data
             return
         level = sum(known) / len(known)
         self._season = [0.0] * self.bins
@@ -156,7 +154,7 @@ class HoltWinters:
         self._level, self._trend, self._first = level, 0.0, []
 
     def ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the greatest rate expected from now until the horizon, at most a season ahead; None before `ready`."""
+        """Return the peak rate expected within the horizon (at most one season), or None during the first season."""
         if not self._season or self._bin is None:
             return None
         last = self._bin - 1
@@ -168,7 +166,7 @@ class HoltWinters:
         return min(max(0.0, *(self._at(edge, last) for edge in edges)), BOUND * max(greatest, 0.0))
 
     def _at(self, at_s: float, last: int) -> float:
-        """Return the expected rate at a time, on the line between the middles of two parts."""
+        """Return the expected rate at a time, interpolating between the centres of two bins."""
         place = at_s / self.step_s - 0.5
         left = math.floor(place)
         share = place - left
@@ -181,9 +179,10 @@ class HoltWinters:
 
 
 class PolicyForecast:
-    """What a policy's `forecast` section asks for; the `Forecast` of `decision.py`.
+    """Implements `decision.Forecast` as configured in a policy's `forecast` section.
 
-    Raises: ConfigError for a cron or a timezone that is none.
+    Raises:
+        ConfigError: A cron expression or the timezone is invalid.
     """
 
     def __init__(self, policy: ForecastPolicy, timezone: str = "UTC", look_back_s: float = 30.0) -> None:
@@ -195,7 +194,7 @@ class PolicyForecast:
         self._last_s = -math.inf
 
     def observe(self, now_s: float, rate: float | None) -> None:
-        """Take in the rate of one interval; None is passed over, and so is a time before the last."""
+        """Record one interval's publication rate. Missing rates and out-of-order samples are ignored."""
         if rate is None or now_s < self._last_s:
             return
         self._last_s = now_s
@@ -204,13 +203,13 @@ class PolicyForecast:
                 part.add(now_s, rate)
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the greatest rate expected from now until the horizon; None if it cannot say."""
+        """Return the peak publication rate expected within the horizon, or None if there is no forecast."""
         found = [part.ahead(now_s, horizon_s) for part in (self._linear, self._season) if part is not None]
         known = [rate for rate in found if rate is not None]
         return max(known) if known else None
 
     def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
-        """Return per layer the greatest min_replicas whose time has begun, or will until the horizon, and not ended."""
+        """Return, per layer, the largest `min_replicas` of the schedule entries that are active within the horizon."""
         floors: dict[str, int] = {}
         for cron, entry in self._schedule:
             if cron.last(now_s + horizon_s, now_s - entry.for_s, self._zone) is not None:
@@ -219,7 +218,7 @@ class PolicyForecast:
 
 
 def zone(name: str) -> ZoneInfo:
-    """Return a timezone by its name. Raises: ConfigError."""
+    """Look up an IANA timezone. Raises ConfigError if the name is unknown."""
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:

@@ -1,7 +1,6 @@
-"""The gates of cost, which growth has to pass: efficiency, gain of each further slice, budget, price of a million.
+"""Cost gates, which limit a scale-out by efficiency, marginal speed-up, budget and price per million notifications.
 
-A gate can make growth smaller, but does not shrink a layer. Where the capacity model does not know a layer yet, only
-budget and price count.
+A gate never shrinks a layer. Until the capacity model has data for a layer, only budget and price apply.
 """
 
 from __future__ import annotations
@@ -17,22 +16,23 @@ MICRO = 1e-9
 
 
 class Gated(NamedTuple):
-    """The size that the gates allow. word: the gate that lowered it, None if none did."""
+    """The largest size that the cost gates allow."""
 
     size: int
     word: str | None
+    """The reason code of the gate that limited the size, or None."""
     reason: str
 
 
 def cost_per_hour(cost: Cost, sizes: Mapping[str, int]) -> float:
-    """Return what the sizes cost an hour, in the policy's currency."""
+    """Return the hourly cost of these layer sizes, in the policy's currency."""
     return sum(float(getattr(cost.replica_hour, layer)) * sizes[layer] for layer in LAYERS)
 
 
 def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Gated:
-    """Go up the layer's ladder to `wanted`, and return the size before the first step that a gate refuses.
+    """Step through the layer's allowed sizes up to `wanted`, and return the last size that passes all cost gates.
 
-    free: up to this size growth is not for load, and only budget and price count.
+    Up to the size `free`, growth is not driven by load, so only budget and price apply.
     """
     size = scene.sizes[layer]
     for step in scene.ladder(layer).between(size + 1, wanted):

@@ -1,7 +1,4 @@
-"""The guards of a policy: enough capacity to work off the backlog, free cores, and a limit for each transition.
-
-`effectiveness.py` has the guard against growth that does not help.
-"""
+"""Guards that limit a resize by the backlog, the free cores and the disruption budget of one transition."""
 
 from __future__ import annotations
 
@@ -16,14 +13,14 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
 CORES_FULL = 0.9
-"""Cores count as full from this share on; the rest is for bursts and for starting processes."""
+"""The fraction of a node's cores that may be used. The rest is headroom for bursts and process starts."""
 HAIR = 1e-9
 
 
 def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[int, str]:
-    """Return the smallest size from `wanted` on that can work off the present backlog in `catch_up_s`, and why.
+    """Return the smallest size, at least `wanted`, that can clear the backlog within `catch_up_s`, and the reason.
 
-    The change of size adds no backlog itself. Where the capacity model does not know the layer, `wanted` is returned.
+    Returns `wanted` if the capacity model has no prediction for the layer.
     """
     size = scene.sizes[layer]
     rate = scene.rate
@@ -43,7 +40,7 @@ def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[in
 
 
 class Against(NamedTuple):
-    """A limit for growth for load: at most `room` more slices of a layer. stage, word, reason: as `Stage` has them."""
+    """Limits load-driven growth to `headroom` more slices. The other fields are copied into the `Stage` record."""
 
     stage: str
     word: str
@@ -52,14 +49,12 @@ class Against(NamedTuple):
 
 
 def free_cores(guards: Guards, cores: float | None, scene: Scene) -> Against | None:
-    """Return how many more slices the free cores allow; None if `require_placeable` is false or cores are not known.
+    """Return how many more slices fit on the free cores, or None if `require_placeable` is off or cores are unknown.
 
-    Slices that share full cores get no more done. All programs on a machine count, clients too. One machine with room
-    is enough, as a slice can start on any; a machine without slices counts as free. Where it is not known how busy the
-    machines are (only Linux tells), the slices' own time is compared with all cores.
+    Load from all programs on a node counts, and a node without slices counts as idle. If node load is unavailable (only
+    Linux reports it), the slices' own busy time is compared with the total core count.
 
-    A new slice is expected to take a whole core, unless the present ones take less while they work, as they do under a
-    processor quota each.
+    A new slice is assumed to need a full core, unless the existing slices use less while busy, as under a CPU quota.
     """
     if not guards.require_placeable:
         return None
@@ -79,12 +74,12 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> Against | N
 
 
 def _room(cores: float, busy: float, each: float = 1.0) -> int:
-    """Return how many slices more a node has room for. each: the cores that a fully busy slice takes."""
+    """Return how many more slices fit on a node, if a fully busy slice uses `each` cores."""
     return max(0, math.ceil((CORES_FULL * cores - busy) / each - HAIR))
 
 
 def _words(nodes: Sequence[NodeSignals]) -> str:
-    """Return how busy the machine with the most room is, as text."""
+    """Describe the load of the node with the most free cores."""
     freest = max(nodes, key=lambda one: CORES_FULL * one.cores - (one.busy or 0.0))
     which = "the machine" if len(nodes) == 1 else f"of {len(nodes)} machines the least busy one, {freest.host},"
     if freest.busy is None:
@@ -95,7 +90,7 @@ def _words(nodes: Sequence[NodeSignals]) -> str:
 
 
 class Floor(NamedTuple):
-    """A layer has at least one slice for every `one_per` of another."""
+    """Requires at least one slice of `layer` for every `one_per` slices of the layer `of`."""
 
     layer: str
     of: str
@@ -114,13 +109,17 @@ def affordable(
     floors: Sequence[Floor] = (),
     grids: Sequence[Grid] = (),
 ) -> tuple[dict[str, int], dict[str, tuple[str, str]]]:
-    """Return the part of the targets that one transition may do, and for each layer that gets less, a word and why.
+    """Reduce the target sizes to what one transition may do.
 
-    Layers that come first in `targets` are served first. A slice is added only together with those that a floor of
-    another layer then needs.
+    Layers earlier in `targets` have priority. A slice is added only together with the slices that ratio triggers then
+    require of other layers.
 
-    placeable: how many slices there is room for; None for no limit.
-    grids:     those that the matchers may take.
+    Args:
+        placeable: How many more slices can be placed, or None for no limit.
+        grids: The allowed matcher grids.
+
+    Returns:
+        The reduced targets, and a reason code and explanation for each layer that was limited.
     """
     moving, room = disruption.max_replicas_moving, placeable
     reached = dict(sizes)
@@ -135,7 +134,7 @@ def affordable(
             if room is not None and count > room:
                 cut[layer] = ("placeable", f"there is room for {before} more, {target - size} are wanted")
                 break
-            # A step of the ladder cannot be divided, so one that is above the whole budget would never be taken.
+            # A grid step is indivisible, so allow one even if it exceeds the whole disruption budget.
             if count > moving and not (by > 1 and moving == disruption.max_replicas_moving):
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
                 break
@@ -162,7 +161,7 @@ def affordable(
 def _with(
     layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
 ) -> dict[str, int]:
-    """Return the slices of other layers that their floors need when this layer grows `by`, if targets have them."""
+    """Return the extra slices that ratio triggers require of other layers when `layer` grows `by`, up to `targets`."""
     then = {**reached, layer: reached[layer] + by}
     found = {}
     for floor in floors:

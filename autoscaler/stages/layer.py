@@ -1,4 +1,4 @@
-"""Takes the proposals of a layer's triggers through the stages to a size; `decider.py` explains the order."""
+"""Computes one layer's target size by passing its trigger proposals through the stages listed in `decider.py`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from autoscaler.stages.triggers import Scene, busy_in, for_newcomers, propose
 from cluster.messages import CONNECTION_POINT
 
 FLOORS = (ConnectionCount, MemoryUse, Ratio)
-"""Triggers that set a least size, whatever the load is."""
+"""Triggers that set a minimum size independently of the load."""
 DEPENDENT = (Ratio, Utilization)
 """Triggers whose proposal depends on the sizes of other layers."""
 STEPS = ("slo ", "split_merge")
@@ -31,7 +31,7 @@ MISSING = "no trigger has its signals; never fewer while signals are missing"
 
 
 class LayerMachine:
-    """Decides the size of one layer; remembers its windows, delays, rates, and how often its signals were missing."""
+    """Decides the size of one layer. Holds its stabilisation windows, delays, rate limits and missed-signal count."""
 
     def __init__(self, layer: str, policy: LayerPolicy, whole: ScalingPolicy, peaks: Peaks, rise: Rise) -> None:
         self._layer = layer
@@ -44,10 +44,10 @@ class LayerMachine:
         self._least = policy.min_size
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
-        """The size that the last decision would have had without windows, delays and rates."""
+        """The last decision's size before stabilisation, delay and rate limits were applied."""
 
     def changed(self, now_s: float, size: int, by: int) -> None:
-        """The layer's size has changed by `by` and is `size` now, whoever asked for it."""
+        """Record that the layer's size changed by `by` to `size`, whether automatically or manually."""
         if by:
             self._rates.changed(now_s, by)
             self._stabilization.changed(now_s, size, by)
@@ -58,9 +58,10 @@ class LayerMachine:
     ) -> LayerDecision:
         """Return the layer's decision.
 
-        ahead:     the forecast rate.
-        scheduled: slices that the schedule asks for.
-        against:   what limits growth for load.
+        Args:
+            ahead: The forecast publication rate.
+            scheduled: The minimum size that the schedule requires.
+            against: The limit on load-driven growth, if any.
         """
         size = scene.sizes[self._layer]
         policy = self._policy
@@ -132,8 +133,6 @@ class LayerMachine:
             return text
         return f"{text}, as peaks recur: what was given up was needed again {one.peaks.interval_s:.0f} s later"
 
-    # The stages --------------------------------------------------------------------------------------------------
-
     def _largest(self, way: _Way, proposals: tuple[Proposal, ...], missing: tuple[str, ...], held: bool) -> None:
         best = _best(proposals)
         wanted = float(way.size) if best is None or best.wanted is None else best.wanted
@@ -143,14 +142,14 @@ class LayerMachine:
         way.step("triggers", wanted, reason, "missing" if held and wanted == way.size else None)
         way.exact = best is not None and best.trigger.startswith(STEPS)
         if self._layer == CONNECTION_POINT and wanted == way.size + 1:
-            way.exact = True  # as no trigger of load asks for more
+            way.exact = True  # load triggers add only one connection point at a time
         self._misses = self._misses + 1 if missing else 0
         fallback = self._whole.fallback
         replicas: int | None = getattr(fallback.replicas, self._layer)
         if self._misses < fallback.failure_threshold or replicas is None or fallback.behavior == "current":
             return
         if fallback.behavior == "current_if_lower":
-            replicas = min(replicas, way.size)  # and never fewer
+            replicas = min(replicas, way.size)  # a fallback never shrinks the layer
         if replicas > way.wanted:
             text = (
                 f"signals missing for {self._misses} evaluations ({', '.join(missing)}), behavior {fallback.behavior}"
@@ -169,7 +168,7 @@ class LayerMachine:
             if busy is not None and rate > 0:
                 use = busy_in(utilization, self._layer, self._policy, scene, busy, ahead / rate)
             if use is not None and (use.inside or use.share < use.low):
-                # As for the trigger: to size to the target on any rise would give up what the band is for.
+                # Like the utilization trigger, keep the size while the forecast stays within the tolerance band.
                 reason = f"{reason}: not above {use.high:.0%} of the busiest {self._layer} even then"
             elif sizing is not None:
                 wanted = max(wanted, float(sizing.best if sizing.size is None else sizing.size))
@@ -191,7 +190,7 @@ class LayerMachine:
                 way.step(against.stage, float(kept), against.reason, against.word)
                 wanted = kept
         if wanted > size:
-            most = min(wanted, max(size, self._policy.max_replicas))  # what is beyond ends at the limits anyhow
+            most = min(wanted, max(size, self._policy.max_replicas))  # the limits stage caps larger sizes anyway
             gated = gate(self._whole.cost, self._layer, most, scene, free=ladder.up(floor))
             kept, reason = gated.size, gated.reason
             if self._whole.cost.on_conflict == "slo" and kept < min(wanted, ladder.up(slo)):
@@ -201,7 +200,7 @@ class LayerMachine:
                 way.step("gates", float(kept), reason, gated.word if kept < wanted else None)
                 return
         elif wanted < size:
-            least = max(wanted, min(ladder.up(self._least), size))  # what is below ends at the limits anyhow
+            least = max(wanted, min(ladder.up(self._least), size))  # the limits stage raises smaller sizes anyway
             kept, reason = caught_up(self._whole.guards, self._layer, least, scene)
             if kept > least:
                 way.step("gates", float(kept), reason, "catch_up")
@@ -218,14 +217,14 @@ class LayerMachine:
             way.step("tolerance", way.wanted, reason)
 
     def _together(self, way: _Way, scene: Scene, against: Against | None) -> None:
-        """Grow with other layers that grow now, and do not shrink before those that still need this layer's slices.
+        """Grow if another layer's growth requires it, and do not shrink while another layer needs these slices.
 
-        Growth of this kind skips the layer's own windows and delays, as those of the other layers are over.
+        Such growth skips this layer's windows and delays, because the other layer has already waited for its own.
         """
         if scene.planned == scene.sizes:
             return
         then = scene.next
-        for kinds in (DEPENDENT, (Ratio,)):  # floors alone as well: they count while growth for load has to wait
+        for kinds in (DEPENDENT, (Ratio,)):  # ratios also apply while load-driven growth is blocked
             need, reason = self._needed(kinds, then, against)
             whole = way.ladder.up(need)
             if whole > max(way.whole, way.size) and need > self._needed(kinds, scene.alone, against)[0] + HAIR:
@@ -238,7 +237,7 @@ class LayerMachine:
             way.step("together", float(least), f"not before the others: {reason}")
 
     def _needed(self, kinds: tuple[type, ...], scene: Scene, against: Against | None) -> tuple[float, str]:
-        """Return the largest proposal of the triggers of these kinds, and why."""
+        """Return the largest size proposed by triggers of these types, and the reason."""
         found = []
         for trigger in self._policy.triggers:
             if isinstance(trigger, kinds):
@@ -255,7 +254,7 @@ class LayerMachine:
         factor = self._policy.upscaling_factor if goal > size else self._policy.downscaling_factor
         wanted = way.ladder.up(size + factor * (goal - size))
         if goal < size and wanted >= size:
-            wanted = way.ladder.down(size - 1)  # or it would never get there
+            wanted = way.ladder.down(size - 1)  # otherwise rounding up would prevent any shrinking
         way.step(
             "factor",
             float(wanted),
@@ -264,19 +263,19 @@ class LayerMachine:
 
 
 class _Way:
-    """The size as it goes through the stages."""
+    """The proposed size of a layer, with a record of each stage that it has passed."""
 
     def __init__(self, ladder: Ladder) -> None:
         self.ladder = ladder
         self.size = ladder.size
         self.wanted = float(ladder.size)
         self.exact = False
-        """One slice more or fewer is meant, so the tolerance does not apply."""
+        """Whether the trigger asked for exactly one slice more or fewer, so that the tolerance does not apply."""
         self.stages: list[Stage] = []
 
     @property
     def whole(self) -> int:
-        """`wanted`, rounded up to a size that the layer may take."""
+        """The proposed size, rounded up to an allowed size."""
         return self.ladder.up(self.wanted)
 
     def step(self, name: str, after: float, reason: str, blocked: str | None = None) -> None:
@@ -288,10 +287,10 @@ class _Way:
         self.wanted = after
 
     def why_not(self, proposals: tuple[Proposal, ...], least: int) -> tuple[str, str]:
-        """Return why the size is not larger, and why not smaller, for people."""
+        """Return two explanations for the operator: why the size is not larger, and why it is not smaller."""
         final = self.wanted
         more = less = ""
-        for one in self.stages:  # the last stage that lowered it, or raised it, is the one that counts
+        for one in self.stages:  # report the last stage that lowered or raised the size
             before, after = self.ladder.up(one.before), self.ladder.up(one.after)
             if after < before and before > final:
                 more = f"{one.name}: {one.reason}"
@@ -312,5 +311,5 @@ def _best(proposals: tuple[Proposal, ...]) -> Proposal | None:
 
 
 def _held_back(before: float, after: float, ladder: Ladder) -> bool:
-    """Tell whether a stage made a change smaller, or prevented it."""
+    """Return whether a stage reduced or prevented a size change."""
     return abs(ladder.up(after) - ladder.size) < abs(ladder.up(before) - ladder.size)

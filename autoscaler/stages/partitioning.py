@@ -1,10 +1,10 @@
-"""Chooses the shape of the matcher grid: partitions for memory and subscription changes, copies for everything else.
+"""Chooses the matcher grid: partitions for memory and subscription changes, copies for throughput.
 
-`layer.py` decides the number of matcher processes. This module decides which numbers it may choose from (`ladder`), and
-when the grid takes another shape although that number stays (`Reshaping`):
+`layer.py` decides the number of matcher processes. This module provides the allowed numbers (`ladder`). It also changes
+the grid without adding processes (`Reshaping`) in two cases:
 
-* the memory or split_merge trigger needs more partitions, and a limit keeps the layer from growing;
-* the matchers are busy, and as many processes would carry GAIN times as much in another shape.
+* the memory or split_merge trigger needs more partitions, but a limit prevents growth;
+* the matchers are busy, and another grid would have GAIN times the capacity.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from autoscaler.stages.triggers import BUSY, Scene, band, partitions_wanted
 from cluster.messages import MATCHER
 
 GAIN: Final = 1.25
-"""A smaller predicted gain is not worth moving subscriptions, and may be an error of the model."""
+"""Minimum predicted capacity ratio for a grid change. A smaller gain is not worth moving subscriptions."""
 
 REACH: Final = 32
-"""A ladder reaches to so many processes, or four times the layer's size: choosing among 2,047 takes too long."""
+"""Grids are searched up to this many processes or four times the layer's size. Searching all 2,047 is too slow."""
 
 
 def initial_grid(policy: MatcherPolicy, configured: Grid) -> Grid:
-    """Return the allowed grid that is nearest to initial_replicas, or to the configured size, and then in shape."""
+    """Return the allowed grid closest in size to `initial_replicas` (default: the configured size), then in copies."""
     size = configured.size if policy.initial_replicas is None else policy.initial_replicas
     return min(policy.bounds.grids(), key=lambda grid: (abs(grid.size - size), abs(grid.copies - configured.copies)))
 
 
 def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
-    """Return the policy's bounds with the partitions that its triggers need."""
+    """Return the policy's grid bounds, with the minimum partition count raised to what its triggers require."""
     present = grid_of(scene.sizes).partitions
     proposals = (partitions_wanted(trigger, scene) for trigger in policy.triggers)
     wanted = [present if one.wanted is None else one.wanted for one in proposals if one is not None]
@@ -42,15 +42,14 @@ def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
 
 
 def fewest_partitions(disruption: Disruption, partitions: int) -> int:
-    """Return how many of its partitions the layer keeps in one transition."""
+    """Return the lowest partition count that `max_group_share` allows after one transition."""
     return partitions - max(1, int(partitions * disruption.max_group_share))
 
 
 def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
-    """Return the sizes that the matcher layer may take in the next transition.
+    """Return the allowed sizes of the matcher layer for the next transition.
 
-    A layer that is outside of the bounds may need several transitions to get there, so the ladder leads from its
-    present size to them.
+    A layer outside its bounds may need several transitions to reach them, so the intermediate sizes are included.
     """
     size = scene.sizes[MATCHER]
     kept = fewest_partitions(disruption, grid_of(scene.sizes).partitions)
@@ -66,9 +65,9 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
 
 
 def obstacle(present: Grid, grid: Grid, disruption: Disruption, room: int | None) -> tuple[str, str] | None:
-    """Return a word and the reason why one transition cannot lead to a grid; None if it can.
+    """Return a reason code and explanation if one transition cannot reach `grid`, and None otherwise.
 
-    A new shape needs more room than its growth, as its processes start before those of the old shape stop.
+    Reshaping needs spare capacity beyond the net growth, because new matchers start before the old ones stop.
     """
     started, stopped = (one.size - present.kept_in(grid) for one in (grid, present))
     if room is not None and started > room:
@@ -79,10 +78,10 @@ def obstacle(present: Grid, grid: Grid, disruption: Disruption, room: int | None
 
 
 def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, room: int | None, scene: Scene) -> Grid:
-    """Return the grid to take in place of one that has an obstacle; the present one if no other is better.
+    """Return a reachable replacement for the grid `wanted`, which one transition cannot reach.
 
-    That is the smallest grid that carries as much as `wanted`. If there is none, a layer that was to shrink stays, and
-    any other takes the grid that carries the most.
+    Prefers the smallest grid with at least the same capacity. If there is none, a shrinking layer keeps its current
+    grid, and any other takes the reachable grid with the most capacity.
     """
     present, work = grid_of(scene.sizes), functools.cache(scene.work)
     kept = max(bounds.min_partitions, fewest_partitions(disruption, present.partitions))
@@ -103,7 +102,7 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, room: int |
 
 
 def steps_to(grid: Grid, scene: Scene) -> Ladder:
-    """Return the grids at which a transition to `grid` may be cut short: those that take no more room on the way."""
+    """Return the intermediate grids at which a transition to `grid` may stop without needing more capacity."""
     present = grid_of(scene.sizes)
     if grid.partitions == present.partitions or grid.copies != present.copies:
         way = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
@@ -117,7 +116,7 @@ def _span(one: int, other: int) -> range:
 
 
 class Reshaping:
-    """Decides whether the matcher grid takes another shape while its size stays, after the layer's upscale_delay_s."""
+    """Decides when to trade matcher partitions against copies without growing. Waits for `upscale_delay_s` first."""
 
     def __init__(self, policy: MatcherPolicy) -> None:
         self._delay = Delay(policy)
@@ -125,15 +124,15 @@ class Reshaping:
         self._busy = min([BUSY, *edges])
 
     def changed(self) -> None:
-        """Start the delay again, as the grid has changed."""
+        """Restart the delay after a grid change."""
         self._delay.reset()
 
     def decide(
         self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision, wanted: int
     ) -> tuple[Grid, Stage | None]:
-        """Return the grid that the layer is to have, and the stage that explains a new shape or its delay.
+        """Return the target grid, and a stage record if the layer is reshaped or is waiting to be.
 
-        wanted: the size that the layer would take without windows, delays and rates.
+        `wanted` is the layer's proposed size before stabilisation, delay and rate limits.
         """
         present, size = grid_of(scene.sizes), decision.size
         best = scene.ladder(MATCHER).grid(decision.target)

@@ -1,13 +1,12 @@
-"""Keeps a layer from changing its size all the time: stabilisation, delay, and rate, in this order.
+"""Prevents flapping, by three stages in this order:
 
-Stabilisation and rates are those of the Kubernetes HorizontalPodAutoscaler, the delays those of Ray Serve:
+    stabilisation  grow to the smallest size proposed in the scale-up window, and shrink to the largest size in the
+                   scale-down window. Recurring peaks extend the scale-down window, and a surge restarts it
+    delay          require a change in the same direction to be proposed continuously for some time
+    rate           limit the change per period, relative to the size at the period's start
 
-    stabilisation  growth takes the smallest size wanted in its window, a shrink the largest one in its own window. That
-                   of shrinking becomes longer for peaks that recur, and begins anew when the load rises
-    delay          the size must have had to change in the same direction for so long, without a break
-    rate           limits the change within each period, counted from the size at its beginning
-
-All state begins with the present size: after a restart a shrink waits a whole window and a whole delay.
+Stabilisation and rates follow the Kubernetes HorizontalPodAutoscaler, and delays follow Ray Serve. The state is not
+persisted, so after a restart a scale-in waits for the full window and delay.
 """
 
 from __future__ import annotations
@@ -20,36 +19,35 @@ from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5
-"""A size is held for so many intervals between two peaks: one may come later than the others."""
+"""The scale-down window as a multiple of the interval between peaks. The margin covers a late peak."""
 
 
 class Peaks:
-    """Notices peaks that recur, and makes the window of shrinking so long that sizes are held from one to the next.
+    """Detects recurring load peaks, and extends the scale-down window to keep capacity between them.
 
-    When a size that was given up is needed again within hold_s, the policy's window was too short. From then on it is
-    HOLD times the interval between the two needs, at most hold_s. When the longer window has made no difference for
-    hold_s, the policy's own counts again. Peaks are of the load, so all layers share this object.
+    If a released size is needed again within `hold_s`, the window becomes HOLD times that interval, at most `hold_s`.
+    It reverts once the extension has had no effect for `hold_s`. All layers share one instance.
     """
 
     def __init__(self, hold_s: float) -> None:
         self.hold_s = hold_s
         self.interval_s = 0.0
-        """Between two peaks; 0 while none are known to recur."""
+        """Seconds between two peaks, or 0 if no recurring peaks were detected."""
         self._mattered_s = 0.0
 
     @property
     def window_s(self) -> float:
-        """The window of shrinking that reaches from one peak to the next; 0 if none recur."""
+        """The scale-down window needed to bridge two peaks, or 0 if peaks do not recur."""
         return min(HOLD * self.interval_s, self.hold_s)
 
     def taken_back(self, now_s: float, interval_s: float) -> None:
-        """A size that had been given up is back. interval_s: since it was last wanted."""
+        """Record that a layer grew back to a released size, which it last needed `interval_s` ago."""
         if interval_s <= self.hold_s:
             self.interval_s = max(self.interval_s, interval_s)
             self._mattered_s = now_s
 
     def matters(self, now_s: float, layer_held: bool) -> None:
-        """Note whether the longer window has kept a layer from shrinking."""
+        """Record whether the extended window kept a layer from shrinking. An unused extension expires."""
         if layer_held:
             self._mattered_s = max(self._mattered_s, now_s)
         elif now_s - self._mattered_s > self.hold_s:
@@ -57,30 +55,30 @@ class Peaks:
 
 
 class Rise:
-    """Notices when the load rises above everything that a shrink was judged by; then its window begins anew.
+    """Detects a surge in load, which restarts the scale-down window. All layers share one instance.
 
-    The load rises when its newest rates are SURGE times the largest one of the window. Bursts that recur within the
-    window are part of it, and delay nothing. All layers share this object.
+    A surge is a rate above SURGE times the window's maximum, so bursts that recur within the window do not count.
 
-    window_s:    how long a shrink is judged.
-    look_back_s: the newest rates are compared with those that are at least so old.
+    Args:
+        window_s: The longest scale-down window plus its delay.
+        look_back_s: The minimum age of the rates that the latest rates are compared with.
     """
 
     def __init__(self, window_s: float, look_back_s: float) -> None:
         self.at_s = -math.inf
-        """When the load was last seen to rise."""
+        """Time of the last surge."""
         self._window_s, self._look_back_s = window_s, look_back_s
         self._newest: deque[float] = deque(maxlen=FRESH)
         self._young: deque[tuple[float, float]] = deque()
         self._most: deque[tuple[float, float]] = deque()
-        """Of the older rates those with no larger one after them; the first is the largest of the window."""
+        """A monotonic queue of the older rates. The first entry is the window's maximum."""
 
     def add(self, now_s: float, rate: float | None) -> None:
-        """Take in the publication rate of one interval, None if it is missing."""
+        """Record one interval's publication rate, or None if it is missing."""
         if rate is None:
             return
         self._newest.append(rate)
-        late = min(self._newest)  # a single large one may only make up for a small one before
+        late = min(self._newest)  # a single high rate may just be catching up after a low one
         self._young.append((now_s, late))
         while self._young[0][0] <= now_s - self._look_back_s:
             one = self._young.popleft()
@@ -94,7 +92,7 @@ class Rise:
 
 
 class Stabilization:
-    """The sizes that were wanted for a layer lately, and what the windows leave of a new one."""
+    """Applies the scale-up and scale-down stabilisation windows to a layer's proposed sizes."""
 
     def __init__(self, policy: LayerPolicy, peaks: Peaks | None = None, rise: Rise | None = None) -> None:
         self.peaks = Peaks(0.0) if peaks is None else peaks
@@ -103,19 +101,19 @@ class Stabilization:
         self._down_s = policy.behavior.scale_down.stabilization_window_s
         self._lows: deque[tuple[float, int]] = deque()
         self._highs: deque[tuple[float, int]] = deque()
-        """Sizes with no smaller (larger) one after them, which is enough to find the extreme of any window."""
+        """Monotonic queues of the proposed sizes, for finding the minimum and maximum of any window."""
         self._needed_s: dict[int, float] = {}
-        """For each size that was given up by shrinking, when it was last wanted."""
+        """For each size released by a scale-in, the time at which it was last proposed."""
         self._begun: tuple[float, int] | None = None
-        """Time and size at the first call; this size counts as one that was wanted."""
+        """The time and layer size at the first call. That size counts as a proposal."""
 
     @property
     def down_s(self) -> float:
-        """The window of shrinking, as it is now."""
+        """The current scale-down window, including any extension for recurring peaks."""
         return max(self._down_s, self.peaks.window_s)
 
     def apply(self, now_s: float, size: int, wanted: int) -> int:
-        """Remember the size that is wanted; return the one that the windows allow."""
+        """Record the proposed size `wanted`, and return the size that the stabilisation windows allow."""
         if self._begun is None:
             self._begun = (now_s, size)
         self._remember(now_s, wanted)
@@ -127,17 +125,17 @@ class Stabilization:
         return min(max(size, lowest), highest)
 
     def risen_s(self, now_s: float) -> float | None:
-        """Return how long ago the load rose, None if shrinking does not have to wait for it."""
+        """Return the seconds since the last surge, or None if that surge no longer prevents shrinking."""
         ago = now_s - self.rise.at_s
         return ago if ago < self._down_s or not ago else None
 
     def changed(self, now_s: float, size: int, by: int) -> None:
-        """The size has changed by `by` and is `size` now, whoever asked for it."""
-        for level in range(size + 1, size - by + 1):  # given up
+        """Record that the layer's size changed by `by` to `size`, whether automatically or manually."""
+        for level in range(size + 1, size - by + 1):  # sizes released by a scale-in
             times = [at for at, wanted in self._highs if wanted >= level]
             if times:
                 self._needed_s[level] = max(times)
-        for level in range(size - by + 1, size + 1):  # taken, perhaps back
+        for level in range(size - by + 1, size + 1):  # sizes added by a scale-out
             if level in self._needed_s:
                 self.peaks.taken_back(now_s, now_s - self._needed_s.pop(level))
 
@@ -159,7 +157,7 @@ class Stabilization:
 
 
 class Delay:
-    """Lets a change through when it has been wanted in the same direction for long enough."""
+    """Holds a size change back until the same direction has been proposed for the configured delay."""
 
     def __init__(self, policy: LayerPolicy) -> None:
         self._up_s = policy.upscale_delay_s
@@ -168,7 +166,7 @@ class Delay:
         self._since_s = 0.0
 
     def apply(self, now_s: float, size: int, wanted: int) -> tuple[int, float]:
-        """Return `wanted`, or `size` while the change has to wait; and the seconds left."""
+        """Return the allowed size (`size` while waiting, then `wanted`) and the remaining seconds of the delay."""
         direction = (wanted > size) - (wanted < size)
         if direction != self._direction:
             self._direction, self._since_s = direction, now_s
@@ -178,12 +176,12 @@ class Delay:
         return (size, left) if left > 1e-9 else (wanted, 0.0)
 
     def reset(self) -> None:
-        """The size has changed: the next change waits its whole delay."""
+        """Restart the delay after a size change."""
         self._direction = 0
 
 
 class Rates:
-    """Limits how much a layer's size changes within a period, whoever asks for it."""
+    """Limits a layer's size change per period. Manual resizes count towards the limit too."""
 
     def __init__(self, policy: LayerPolicy) -> None:
         self._behavior = policy.behavior
@@ -194,13 +192,13 @@ class Rates:
         self._changes: deque[tuple[float, int]] = deque()
 
     def changed(self, now_s: float, by: int) -> None:
-        """The size has changed by so many."""
+        """Record a size change of `by` slices."""
         self._changes.append((now_s, by))
         while self._changes and self._changes[0][0] <= now_s - self._keep_s:
             self._changes.popleft()
 
     def apply(self, now_s: float, size: int, wanted: int) -> int:
-        """Return `wanted`, or the size nearest to it that is allowed now."""
+        """Return the size closest to `wanted` that the rate limits allow now."""
         if wanted > size:
             return max(size, min(wanted, self._limit(now_s, size, self._behavior.scale_up, 1)))
         if wanted < size:
@@ -208,7 +206,7 @@ class Rates:
         return wanted
 
     def _limit(self, now_s: float, size: int, scaling: Scaling, sign: int) -> int:
-        """Return the farthest size that is allowed now; sign: 1 to grow, -1 to shrink."""
+        """Return the largest (`sign` 1) or smallest (`sign` -1) size that the rate limits allow now."""
         if scaling.select_policy == "disabled":
             return size
         limits = []

@@ -1,13 +1,12 @@
-"""The size that each trigger proposes for a layer, before rounding up, or None when its signals are missing.
+"""Computes the unrounded size that each trigger proposes for a layer. The largest proposal wins.
 
-While some slices are silent, a proposal is `partial`: it may ask for more slices, but not for fewer. The largest
-proposal counts.
+While some slices are not reporting, a proposal is `partial`: it may add slices, but not remove any.
 
-The triggers memory and split_merge are about partitions, which copies cannot replace. For matchers they propose the
-processes that those partitions take, and `partitioning.py` sees to it that the grid has them.
+The memory and split_merge triggers ask for matcher partitions, which copies cannot replace. They propose the process
+count that those partitions need, and `partitioning.py` chooses a grid that has them.
 
-Clients stay at their connection point until they connect anew, so another connection point only helps those who connect
-later. Therefore triggers of load ask for one more at a time, and only when the least busy connection point has no room.
+Clients stay at their connection point until they reconnect, so a new connection point only helps later clients. Load
+triggers therefore add one at a time, and only when even the least busy one is above the target range.
 """
 
 from __future__ import annotations
@@ -40,56 +39,54 @@ from autoscaler.policy import (
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 OF_LOAD = (Utilization, Slo, Queue)
-"""Triggers of load."""
+"""Triggers that react to load."""
 BUSY = 0.5
-"""A layer that is less busy causes no delays unless something waits for it."""
+"""Below this busy fraction, a layer is blamed for latency only if it has a backlog."""
 
 
 @dataclass
 class Scene:
-    """What triggers look at.
-
-    sizes:   of all layers, now, with the number of partitions.
-    decided: the new sizes of layers that were decided before this one.
-    wanted:  the sizes that those layers would have without windows, delays and rates.
-    grids:   those that the matchers may take, ascending.
-    """
+    """The inputs of one evaluation: metrics, the capacity model, and the decisions made so far for other layers."""
 
     history: History
     levels: Mapping[str, Level]
     capacity: Capacity
     sizes: Mapping[str, int]
+    """The current size of every layer, plus the matcher partition count."""
     decided: dict[str, int] = field(default_factory=dict)
+    """The new sizes of the layers that have already been decided."""
     wanted: dict[str, int] = field(default_factory=dict)
+    """Those layers' proposed sizes before stabilisation, delay and rate limits."""
     grids: Sequence[Grid] = ()
+    """The allowed matcher grids, smallest first."""
 
     def ladder(self, layer: str) -> Ladder:
-        """Return the sizes that a layer may take."""
+        """Return the allowed sizes of a layer."""
         return Ladder(self.sizes[layer], self.grids if layer == MATCHER else ())
 
     def resized(self, layer: str, size: int) -> dict[str, int]:
-        """Return the entries of `sizes` that change when a layer takes a size."""
+        """Return the entries of `sizes` that change if the layer is resized, including the partition count."""
         if layer != MATCHER or not self.grids:
             return {layer: size}
         grid = grid_of(self.sizes) if size == self.sizes[layer] else self.ladder(layer).grid(size)
         return {layer: size, PARTITIONS: grid.partitions}
 
     def predict(self, layer: str, size: int) -> Prediction | None:
-        """Return what a layer is like at a size, beside the planned sizes of the others; None if that is not known."""
+        """Predict a layer's performance at `size` with the other layers' planned sizes, or return None if unknown."""
         rate, subscriptions = self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None:
             return None
         return self.capacity.predict(layer, size, rate, subscriptions, self.planned | self.resized(layer, size))
 
     def work(self, partitions: int) -> Work:
-        """Return the best estimate of a matcher's work at the present load, with so many partitions and no copies."""
+        """Estimate a matcher's busy fractions at the current load, with this many partitions and one copy of each."""
         return self.capacity.work(partitions, self.rate or 0.0, self.history.last.subscriptions or 0)
 
     @property
     def planned(self) -> dict[str, int]:
-        """The sizes of the other layers that a layer is sized for: those they grow to now, or are going to shrink to.
+        """The size that each layer is growing to now, or is expected to shrink to.
 
-        A shrink counts before it happens, so that a layer which depends on it can wait out its own windows meanwhile.
+        A pending scale-in counts already, so that the stabilisation windows of dependent layers run concurrently.
         """
         planned = {}
         for layer, size in self.sizes.items():
@@ -99,19 +96,16 @@ class Scene:
 
     @property
     def next(self) -> Scene:
-        """The same with the sizes after this transition; a layer that shrinks later still has its present one."""
+        """These inputs with only this transition's changes planned, ignoring scale-ins that are still pending."""
         return replace(self, wanted=dict(self.decided))
 
     @property
     def alone(self) -> Scene:
-        """The same as if no other layer changed."""
+        """These inputs with no changes planned for any layer."""
         return replace(self, wanted={}, decided={})
 
     def then(self, layer: str, busy: float) -> float:
-        """Return how busy a layer will be, at its present size, when the others have their planned sizes.
-
-        busy: how busy it is now.
-        """
+        """Adjust a layer's current busy fraction `busy` for the planned sizes of the other layers."""
         planned, rate, subscriptions = self.planned, self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None or all(planned[one] == self.sizes[one] for one in planned):
             return busy
@@ -128,7 +122,7 @@ class Scene:
         return self.history.rate()
 
     def sizing(self, layer: str, rate: float, utilization: float, limit: int) -> Sizing | None:
-        """Return the size that the capacity model proposes; None if it does not know the layer or the subscriptions."""
+        """Return the size that the capacity model recommends, or None if it lacks data."""
         subscriptions = self.history.last.subscriptions
         if subscriptions is None:
             return None
@@ -136,7 +130,7 @@ class Scene:
         return self.capacity.best_size(layer, rate, subscriptions, self.planned, utilization, limit, grids)
 
     def can_help(self, layer: str) -> bool | None:
-        """Return whether the layer's next size carries more than the present one; None if the model does not know."""
+        """Return whether the layer's next larger size has more capacity, or None if the model lacks data."""
         rate, subscriptions = self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None:
             return None
@@ -144,10 +138,10 @@ class Scene:
         return self.capacity.can_help(layer, rate, subscriptions, self.planned, grown)
 
     def overloaded(self, layer: str) -> bool | None:
-        """Tell whether a layer gets more publications than it can process; None if it is busy and its backlog unknown.
+        """Return whether a layer receives more than it can process, or None if it is busy and its backlog is unknown.
 
-        It is busy all the time and more waits than comes in WAITING_S. A layer that is as busy while nothing waits
-        spends its time on waking up, and can do more.
+        Overload requires a backlog above WAITING_S of input. A fully busy layer without one is mostly spending time on
+        wake-ups, and can handle more.
         """
         busy, waiting = self.history.busiest(layer).value, self.history.backlog(layer).value
         if busy is None or busy < OVERLOADED:
@@ -169,7 +163,7 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
 
 
 def partitions_wanted(trigger: Trigger, scene: Scene) -> Proposal | None:
-    """Return the partitions that a trigger of the matchers proposes; None if it is not about partitions."""
+    """Return the matcher partition count that a trigger proposes, or None for triggers that do not set partitions."""
     partitions = partitions_of(scene.sizes)
     if isinstance(trigger, SplitMerge):
         return _split_merge(trigger, partitions, scene)
@@ -177,7 +171,7 @@ def partitions_wanted(trigger: Trigger, scene: Scene) -> Proposal | None:
 
 
 def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
-    """Return a proposal of partitions as one of processes. New partitions get as many copies as the others have."""
+    """Convert a proposed partition count to a process count. New partitions get the current number of copies."""
     if partitions.wanted is None or partitions.wanted <= grid.partitions + HAIR or grid.copies == 1:
         return partitions
     more = Grid(math.ceil(partitions.wanted - HAIR), grid.copies)
@@ -185,10 +179,9 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
 
 
 def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
-    """Return the largest useful number of connection points at `times` the load, and why.
+    """Return the largest useful number of connection points at `times` the current load, and the reason.
 
-    That is one more than now if none has room. One has room if it is not busier than the `max` of its utilization
-    trigger, or BUSY without one.
+    One more is useful only if all are busier than the utilization trigger's `max` (BUSY without that trigger).
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
@@ -234,7 +227,7 @@ def _missing(name: str, what: str) -> Proposal:
 
 
 def _shared(name: str, seen: Seen, target: float, size: int, what: str) -> Proposal:
-    """Propose a size for a value that the slices share: sum / target."""
+    """Propose total / target for a metric that is divided among the slices."""
     if seen.value is None:
         return _missing(name, what)
     reason = f"{_number(seen.value)} {what}, {_number(target)} a replica"
@@ -250,11 +243,10 @@ def _memory(trigger: MemoryUse, layer: str, size: int, scene: Scene) -> Proposal
 
 
 def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: int, scene: Scene) -> Proposal:
-    """Propose the capacity model's size where it knows the layer, else size * utilization / target.
+    """Propose the capacity model's size, or size * utilization / target if the model lacks data.
 
-    The publications that an overloaded layer processes are fewer than come, so there the larger of both counts. If the
-    model says that more slices do not help, no growth is proposed. After a steep rise of the load (`History.surge`) the
-    newest intervals count instead of the mean, so that one growth is enough.
+    An overloaded layer gets the larger of the two. No growth is proposed if the model predicts no gain. During a surge
+    the latest intervals replace the mean, so that one scale-out suffices.
     """
     busy, whole = scene.history.busiest(layer)
     if busy is None:
@@ -292,19 +284,18 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
             wanted = max(wanted, float(sizing.size))
     if busy > high and wanted > size and scene.can_help(layer) is False:
         wanted, reason = float(size), f"{reason}; more {layer}s carry no more"
-    # The model and what is seen may disagree on the direction; then nothing is done until they agree.
+    # Keep the size if the model and the measurements disagree on the direction.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
     return _partial("utilization", wanted, size, reason, whole)
 
 
 class Use(NamedTuple):
-    """How busy a layer's busiest slice is (0 to 1) and whether that is inside of the band low to high.
-
-    share: over the look-back period. long_run: over many of them.
-    """
+    """The utilisation of a layer's busiest slice (0 to 1), compared with the target range `low` to `high`."""
 
     share: float
+    """The average over the look-back period."""
     long_run: float
+    """The average over many look-back periods."""
     low: float
     high: float
     inside: bool
@@ -313,9 +304,9 @@ class Use(NamedTuple):
 def busy_in(
     trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, times: float = 1.0
 ) -> Use:
-    """Return how busy the layer will be at the planned sizes of the others and `times` the rate; `busy`: now.
+    """Project the current utilisation `busy` to the other layers' planned sizes and `times` the current rate.
 
-    Noise can cross an edge of the band. So where the value is near an edge, within the tolerance, the long run decides.
+    Within the tolerance of the target range's edges, the long-term average decides, which filters out noise.
     """
     low, high = band(trigger, policy)
     share = scene.then(layer, busy) * times
@@ -326,21 +317,21 @@ def busy_in(
 
 
 def band(trigger: Utilization, policy: LayerPolicy) -> tuple[float, float]:
-    """Return the useful shares between which the size stays."""
+    """Return the range of utilisation within which the layer keeps its size."""
     low = trigger.target * (1 - policy.tolerance.down) if trigger.min is None else trigger.min
     high = trigger.target * (1 + policy.tolerance.up) if trigger.max is None else trigger.max
     return low, high
 
 
 def _others(scene: Scene) -> str:
-    """Name the layers that will have other sizes."""
+    """Describe the planned size changes, for an explanation."""
     planned = scene.planned
     changed = [f"{planned[layer]} {layer}s" for layer in LAYERS if planned[layer] != scene.sizes[layer]]
     return ", ".join(changed) or f"{partitions_of(planned)} partitions"
 
 
 def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
-    """Propose one slice more while the error budget burns too fast and this layer causes the delay; never fewer."""
+    """Propose one more slice while the burn rate alert fires and this layer is the bottleneck."""
     level = scene.levels[trigger.name]
     name = f"slo {trigger.name}"
     if level.fast is None and level.missing:
@@ -367,9 +358,9 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
 
 
 def bottleneck(scene: Scene) -> tuple[str | None, str]:
-    """Return the layer that causes delays, None if there is none, and why.
+    """Return the layer that causes the latency (or None), and the reason.
 
-    That is the busiest one if its useful share is at least BUSY, else the one with the largest backlog.
+    This is the busiest layer if its busy fraction is at least BUSY, and otherwise the layer with the largest backlog.
     """
     shares = {layer: scene.history.busiest(layer).value for layer in LAYERS}
     busiest = max(LAYERS, key=lambda layer: shares[layer] or 0.0)
@@ -385,7 +376,7 @@ def bottleneck(scene: Scene) -> tuple[str | None, str]:
 
 
 def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:
-    """Propose one partition more or fewer than the present `size`, or as many."""
+    """Propose one partition more or fewer than `size`, or no change, based on the match times."""
     windows, heard = scene.history.match_windows(MATCHER, trigger.window_n, trigger.min_window_s, trigger.max_window_s)
     if not heard and not windows:
         return _missing("split_merge", "match_ms")
