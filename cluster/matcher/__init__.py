@@ -1,8 +1,8 @@
-"""A matcher holds a share of the subscriptions and finds which of them each publication matches. In reading order:
+"""A matcher holds a share of the subscriptions, and finds the ones that match each publication.
 
-machine              batches and changes of subscriptions come in, hits go out; its part in a view change
-subscription_table   its subscriptions by key group, as they came
-transfer             key groups move to and from other matchers
-leftovers            subscriptions that have moved away and are still to be removed
-recent_attributes    a sample of which attributes publications have, for clients that ask whether a filter can match
+machine              the state machine: matches batches, applies subscription changes, follows view changes
+subscription_table   the matcher's subscriptions by key group, in their original encoding
+transfer             copies key groups between matchers
+leftovers            subscriptions that the matcher no longer owns but has yet to remove
+recent_attributes    samples attribute names and types, to warn about filters that cannot match
 """

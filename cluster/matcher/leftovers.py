@@ -1,7 +1,7 @@
-"""Leftovers: subscriptions in a matcher's index that it does not own any more, and that are still to be removed.
+"""Tracks leftovers: subscriptions that are still in a matcher's index although it no longer owns them.
 
-They have moved to another matcher, or their connection point has died. They are removed a few at a time. First come
-those in key groups that the matcher is to own again, as a view change waits for it.
+Their key group moved to another matcher, or their connection point died. They are removed incrementally. Leftovers in
+key groups that return to this matcher are urgent, because the view change waits for their removal.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _NONE: Mapping[int, None] = {}
 
 
 class Leftovers:
-    """The leftovers of one matcher, by key group."""
+    """The subscriptions that a matcher has yet to remove from its index, by key group."""
 
     def __init__(self) -> None:
         self._groups: dict[int, dict[int, None]] = {}
@@ -30,15 +30,15 @@ class Leftovers:
 
     @property
     def in_the_way(self) -> bool:
-        """Whether a view change waits for the removal of some."""
+        """Whether a view change is waiting for leftover subscriptions to be removed."""
         return bool(self._in_the_way)
 
     def of(self, group: int) -> Mapping[int, None]:
-        """Return those of a key group."""
+        """Return the leftover subscription ids of a key group."""
         return self._groups.get(group, _NONE)
 
     def add(self, group: int, subscriptions: Iterable[int]) -> None:
-        """Add subscriptions of this key group, which the matcher does not own any more."""
+        """Schedule subscriptions of a key group for removal."""
         known = self._groups.setdefault(group, {})
         self._size -= len(known)
         known.update(dict.fromkeys(subscriptions))
@@ -47,11 +47,11 @@ class Leftovers:
             del self._groups[group]
 
     def look_out(self, groups: Collection[int]) -> None:
-        """Set the key groups whose leftovers must be removed first."""
+        """Set the key groups whose leftover subscriptions must be removed first."""
         self._in_the_way = self._groups.keys() & groups
 
     def discard(self, group: int, subscription: int) -> None:
-        """Take a subscription out, as the matcher owns it again or has removed it. It need not be a leftover."""
+        """Cancel the pending removal of a subscription, if there is one."""
         known = self._groups.get(group)
         if known is None or subscription not in known:
             return
@@ -61,7 +61,7 @@ class Leftovers:
             self._empty(group)
 
     def take(self, most: int) -> dict[int, list[int]]:
-        """Take out at most so many to be removed, the urgent ones first; return them by key group."""
+        """Pop up to `most` subscriptions for removal, urgent ones first, and return them by key group."""
         taken: dict[int, list[int]] = {}
         while most > 0 and self._size:
             group = next(iter(self._in_the_way or self._groups))

@@ -1,30 +1,26 @@
-"""The matcher: finds which of its share of the subscriptions match each publication.
+"""The matcher's state machine, which matches publications against its share of the subscriptions.
 
-It handles its lanes strictly in order: a batch meets exactly the subscription changes that came before it, and the
-acknowledgement of a change is true of every batch handled after it. For each batch it answers every exit point that
-the batch's runs name, with the hits of those runs and the bytes of the publications that have hits; without hits
-the answer still moves its watermark there. Where everything is written to the output (`output.all`), one of the
-matchers that a batch visits sends the bytes of all that is well-formed.
+Each lane is processed strictly in order, so a batch sees exactly the subscription changes that preceded it, and an
+acknowledged change applies to every later batch. For each batch the matcher sends a result to every exit point that the
+batch's runs name, with the hits and the payloads of the matching publications. An empty result still advances the exit
+point's watermark. With `output.all`, one matcher per batch sends the payloads of all well-formed publications.
 
-A publication's attributes are decoded here and nowhere else, so this is also where a malformed one is found; every
-matcher finds the same, and the exit point tells the publisher.
+Matchers decode the attributes, so they detect malformed publications. The exit point then notifies the publisher.
 
-A view change: there is one index for both epochs. A subscription is valid for a batch if this matcher owns its key
-group in the batch's epoch and copy, so its validity interval need not be stored: while the index holds groups of which
-that is not always true, hits are filtered by the owner of their group, and otherwise not at all.
+During a view change one index serves both epochs. A subscription applies to a batch if this matcher owns its key group
+in the batch's epoch and copy. Hits are filtered by owner only while the index holds other groups too.
 
-    Prepare     groups may come and go (`transfer.py`)       -> Ready
-    Switch      from every access point: the former epoch has been answered -> EpochDone
-    Retire      groups that went are to be swept out; a leaver leaves -> Settled
-    Abort       groups that came are to be swept out       -> Settled
+    Prepare     transfer key groups (`transfer.py`)                                 -> Ready
+    Switch      from every access point: the old epoch is fully answered            -> EpochDone
+    Retire      schedule the removal of departed groups; a removed matcher stops    -> Settled
+    Abort       schedule the removal of received groups                             -> Settled
 
-Subscriptions that are to be swept out are leftovers (`leftovers.py`). They are removed a little at a time, which may go
-on during later view changes. Meanwhile they give no hits and are not copied, and a newer change or copy of the same
-subscription takes their place. If their key group comes back to this matcher they must be gone first: they are removed
-at once, and until then this matcher is not Ready. All others are removed with the ticks between view changes.
+Subscriptions awaiting removal (`leftovers.py`) produce no hits and are not copied, and a newer change or copy replaces
+them. They are removed on ticks between view changes. If their key group returns, they are removed at once, before
+Ready.
 
-Recover: batches and changes of earlier epochs are ignored. Subscriptions of key groups that it does not hold become
-leftovers, and so do those of connection points that have died, unless the next incarnations open them again.
+After Recover, batches and changes from earlier epochs are ignored. Subscriptions become leftovers if the matcher does
+not hold their key group, or if their connection point died and its successor does not reopen them.
 """
 
 from __future__ import annotations
@@ -91,42 +87,42 @@ if TYPE_CHECKING:
 
 SWEEP_ENTRIES = 100
 SWEEP_US = 9
-"""Removed from the index in one step, and about what each costs; copying has the rest of `transfer.STEP_US`."""
+"""Leftover subscriptions removed per step, and the approximate cost of each. Copying gets the rest of the step."""
 SWEEP_BYTES = 300
-"""A subscription counts as one more entry for every so many bytes of its normal form."""
+"""For removal, a subscription counts as one extra entry per this many bytes of its encoded filter."""
 TICK_ENTRIES = 200
-"""Removed with each tick when nothing waits for it: 4,000 a second, which take a thirtieth of a core."""
+"""Non-urgent leftover subscriptions removed per tick: 4,000 per second, or about 3 % of a core."""
 
 
 class Matcher:
-    """The machine; `index` is its share of the subscriptions."""
+    """The state machine of one matcher. `index` holds its share of the subscriptions."""
 
     def __init__(self, slot: int, incarnation: int, config: Config) -> None:
-        del incarnation  # the lanes carry it
+        del incarnation  # the lanes track the incarnation
         self._slot = slot
         self._peer = Peer(MATCHER, slot)
         limits = config.client_limits
         self._limits = BatchLimits(limits.attributes, limits.name_bytes, limits.string_bytes)
         self._tells = config.output.all
         self.index = Index()
-        self._rooms = (Room(), Room(), Room())  # for a batch, its hits, an answer; nothing stays there
+        self._rooms = (Room(), Room(), Room())  # reused for each batch, its hits and its result
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
         self.table = SubscriptionTable()
-        self._members: dict[int, GroupMember] = {}  # the shared ones among the table's subscriptions
+        self._members: dict[int, GroupMember] = {}  # the shared subscriptions in `table`
         self._view: View | None = None
         self._transfer: GroupTransfer | None = None
-        self._unswitched: set[int] = set()  # access points of the present view that have not switched to the next
-        self._removed: dict[int, int] = {}  # subscription -> the change that removed it, during a view change
+        self._unswitched: set[int] = set()  # access points that have not yet switched to the next view
+        self._removed: dict[int, int] = {}  # subscription -> id of the change that removed it during a view change
         self._leftovers = Leftovers()
-        self._recovered = 0  # the epoch of the last Recover; what is of an earlier one is void
+        self._recovered = 0  # epoch of the last Recover; earlier messages are discarded
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
             ("publications", "batches", "hits", "matched", "rejected", "changes", "entries_copied", "bytes_copied"), 0
         )
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Process one event and return the resulting instructions, in order."""
         match event:
             case Received(peer, Batch() as batch):
                 return self._match(peer, batch) if batch.epoch >= self._recovered else []
@@ -144,7 +140,7 @@ class Matcher:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and what is held at the moment."""
+        """Return the matcher's counters, its subscription count and its memory use."""
         return self.counters | {
             "subscriptions": len(self.table) - len(self._leftovers),
             "subscription_bytes": self.table.form_bytes,
@@ -189,11 +185,11 @@ class Matcher:
             case _:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
-    # Subscriptions -----------------------------------------------------------------------------------------------
+    # Subscriptions
 
     def _apply_changes(self, access_point: Peer, message: ApplyChanges) -> None:
         for change in message.changes:
-            # An access point that has not heard Retire yet sends changes to the former owner as well.
+            # Until an access point receives Retire, it also sends changes to the key group's previous owner.
             group = key_group(change.subscription)
             if self._owns(group, message.epoch):
                 self._apply(change, group)
@@ -204,10 +200,10 @@ class Matcher:
         self._out.append(Send(access_point, answer))
 
     def _owns(self, group: int, epoch: int) -> bool:
-        """Tell whether the key group is this matcher's in the present view or in the next.
+        """Return whether this matcher should apply a change to a key group that was sent in `epoch`.
 
-        epoch: in which a change of that group was sent. One of an earlier epoch was for a former owner. If the group
-        comes back now, other changes may have followed that one, of which this matcher was not told.
+        It must own the group in the current or the next view. A change from an earlier epoch is ignored for a returning
+        group, because this matcher may have missed later changes.
         """
         assert self._view is not None, "a subscription before a view"
         return self._view.holds(self._slot, group) or (
@@ -215,7 +211,7 @@ class Matcher:
         )
 
     def _apply(self, change: SubscriptionChange, group: int) -> None:
-        """Put a change into effect unless a newer one of its subscription, of this key group, was here before it."""
+        """Apply a subscription change, unless a newer change to that subscription has already been applied."""
         subscription = change.subscription
         present = self.table.rows_of(group).get(subscription)
         if present is not None and subscription in self._leftovers.of(group):
@@ -243,7 +239,7 @@ class Matcher:
             self.index.remove(subscription)
             self._members.pop(subscription, None)
 
-    # A view change -----------------------------------------------------------------------------------------------
+    # View changes
 
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
@@ -274,8 +270,7 @@ class Matcher:
         return entries
 
     def _look_out(self) -> None:
-        """Find the leftovers that must go first: those in key groups of this matcher, in the present view or the
-        next."""
+        """Mark leftovers as urgent if this matcher owns their key group in the current or the next view."""
         assert self._view is not None, "leftovers before a view"
         if self._leftovers:
             coming = () if self._transfer is None else self._transfer.sources
@@ -285,7 +280,7 @@ class Matcher:
         assert self._view is not None, "a second view before a first"
         assert self._transfer is not None, "no next view"
         if access_point not in self._unswitched:
-            return  # a newcomer, which has nothing of the former epoch
+            return  # a new access point, which sent nothing in the old epoch
         self._unswitched.discard(access_point)
         if self._slot in self._view.matchers:
             self._out += [
@@ -315,8 +310,7 @@ class Matcher:
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
     def _forget_next(self, foreign: Iterable[int]) -> None:
-        """End the view change. foreign: key groups that are not this matcher's, whose subscriptions become
-        leftovers."""
+        """End the view change, and schedule the removal of the subscriptions in the `foreign` key groups."""
         assert self._transfer is not None, "no next view"
         self.counters["entries_copied"] += self._transfer.entries
         self.counters["bytes_copied"] += self._transfer.bytes
@@ -327,7 +321,7 @@ class Matcher:
         self._look_out()
 
     def _recover(self, message: Recover) -> None:
-        """Begin anew with this view, and with those subscriptions of the table that belong to this matcher."""
+        """Reset to the recovery view, keeping only the subscriptions that this matcher owns in it."""
         view = self._view = view_of(message)
         self._recovered = view.epoch
         self._transfer = None
@@ -344,10 +338,10 @@ class Matcher:
         if self._slot not in view.matchers:
             self._out.append(Flush())
 
-    # Publications ------------------------------------------------------------------------------------------------
+    # Publications
 
     def _only_mine(self, epoch: int, copy: int, hits: Hits) -> Hits:
-        """Return the hits of subscriptions that this matcher owns in the epoch and copy; the index may hold others."""
+        """Filter the hits down to the subscriptions that this matcher owns in the given epoch and copy."""
         assert self._view is not None, "a publication before a view"
         view = self._view
         if epoch != view.epoch:
@@ -388,34 +382,32 @@ class Matcher:
         return out
 
     def _members_among(self, hits: Hits) -> dict[int, GroupMember] | None:
-        """Return the shared subscriptions that have hits; None if none has."""
+        """Return the group membership of each shared subscription among the hits, or None if there are none."""
         return {one: self._members[one] for one in sorted(self._members.keys() & hits.ids().tolist())} or None
 
     def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], shown: bool) -> tuple[int, Columns]:
-        """Return how many publications in these ranges have hits, and the answer about them.
+        """Return the number of matching publications in these ranges, and the columns of the result message.
 
-        shown: whether all that are well-formed go along.
+        If `send_all` is true, the result includes the payloads of well-formed publications without hits too.
         """
         return answer(publications, hits, ranges, SUBSCRIPTION_BITS, shown, self._rooms[2])
 
 
 class _Part(NamedTuple):
-    """The part of a batch that one exit point joins.
-
-    sequence: the exit sequence of its first publication.
-    ranges:   which publications of the batch are its own: the first and one after the last, for each stretch.
-    rejected: (place among its publications, reason) of those that are not well-formed.
-    """
+    """The publications of a batch whose results go to one exit point."""
 
     exit_point: int
     sequence: int
+    """The exit point's sequence number of the first publication."""
     runs: list[Run]
     ranges: list[int]
+    """Flattened (start, stop) pairs of indexes into the batch."""
     rejected: list[tuple[int, str]]
+    """(index within this part, reason) for each malformed publication."""
 
 
 def _parts(batch: Batch, publications: DecodedBatch) -> list[_Part]:
-    """Return what each exit point joins, by its slot."""
+    """Split a batch by exit point, in slot order."""
     rejected = publications.rejected
     exit_points = set(batch.exit_points)
     if len(exit_points) == 1:
@@ -431,7 +423,7 @@ def _parts(batch: Batch, publications: DecodedBatch) -> list[_Part]:
         part.ranges.extend((at, at + run.count))
         while next_rejected < len(rejected) and rejected[next_rejected][0] < at + run.count:
             place, reason = rejected[next_rejected]
-            # Publications are counted through this exit point's runs alone.
+            # Convert the index in the batch to an index among this exit point's publications.
             part.rejected.append((counts[exit_point] + place - at, reason))
             next_rejected += 1
         counts[exit_point] += run.count

@@ -1,5 +1,4 @@
-"""A matcher's subscriptions by key group, as they came: the index does not keep that, and moving key groups needs
-it."""
+"""A matcher's subscriptions in their original encoding, which a key group transfer needs and the index lacks."""
 
 from __future__ import annotations
 
@@ -10,9 +9,9 @@ from cluster.view import KEY_GROUPS
 
 
 class SubscriptionTable:
-    """Subscription -> the change that set it, in one dict per key group.
+    """Maps each subscription to the change that last set it, in one dict per key group.
 
-    Callers give the key group of a subscription, so that they compute it once for several calls.
+    Callers pass the key group, so that they compute it once for several calls.
     """
 
     def __init__(self) -> None:
@@ -24,7 +23,7 @@ class SubscriptionTable:
         return self._size
 
     def put(self, group: int, change: SubscriptionChange) -> None:
-        """Set or replace a subscription; the change has a normal form."""
+        """Insert or replace a subscription. The change must not be a removal."""
         assert change.normal_form is not None, "a removal is not put"
         rows = self._groups[group]
         former = rows.get(change.subscription)
@@ -36,7 +35,7 @@ class SubscriptionTable:
         rows[change.subscription] = change
 
     def remove(self, group: int, subscription: int) -> bool:
-        """Remove a subscription; tell whether it was in force."""
+        """Remove a subscription, and return whether it existed."""
         row = self._groups[group].pop(subscription, None)
         if row is None:
             return False
@@ -49,10 +48,10 @@ class SubscriptionTable:
         return list(self._groups[group])
 
     def rows_of(self, group: int) -> Mapping[int, SubscriptionChange]:
-        """Return the changes in force in a key group, by subscription. The mapping changes with the table."""
+        """Return a live view of a key group's subscriptions, each with its latest change."""
         return self._groups[group]
 
     def rows(self) -> Iterator[tuple[int, SubscriptionChange]]:
-        """Return everything, by key group; for tests."""
+        """Yield every subscription with its latest change. Used by tests."""
         for group in self._groups:
             yield from group.items()

@@ -1,19 +1,17 @@
-"""Key groups move between matchers: one matcher's part in it, from Prepare to Retire or Abort.
+"""One matcher's side of moving key groups during a view change, from Prepare until Retire or Abort.
 
-It is a Chandy-Lamport snapshot of the groups that move. The first access point's Mark starts the copy. A change of a
-moving subscription that comes on a lane whose Mark has not come belongs to the snapshot: it is applied here and sent
-after it. Behind a Mark the access point itself sends changes to both owners. So with the last Mark all has been sent,
-and GroupsEnd says how much it was. Copies, late changes and changes from access points may reach the new owner in
-any order; the newer change of a subscription wins, and removals are remembered until Retire or Abort.
+The transfer is a Chandy-Lamport snapshot of the moving groups. The first Mark from any access point starts the copy. A
+subscription change that arrives on a lane before that lane's Mark belongs to the snapshot, so the source applies and
+forwards it. After its Mark, an access point sends changes to both owners. GroupsEnd follows the last Mark, with counts
+and digests. Copies and changes may reach the target in any order: the newest change of a subscription wins, and
+tombstones are kept until Retire or Abort.
 
-A new copy of the matchers is filled in the same way. The only differences are that the source keeps its groups, and
-that one group may go to several targets.
+A new matcher copy is filled in the same way, except that the source keeps its groups and may have several targets.
 
-Nothing here takes long: `step` works for STEP_US at a time, by the costs below, and the matcher answers publications
-between two steps. After each it rests for as long, so that others have their part of the cores. A source has at most
-WINDOW_ENTRIES on their way to one target.
+Each `step` does about STEP_US of work, and the matcher handles publications between steps. It then pauses for as long,
+to leave processor time for other slices. At most WINDOW_ENTRIES entries are in flight to each target.
 
-Source: K. M. Chandy, L. Lamport: Distributed Snapshots, ACM TOCS 3(1), 1985; slices as in Megaphone, arXiv 1812.01371.
+Sources: K. M. Chandy, L. Lamport: Distributed Snapshots, ACM TOCS 3(1), 1985; Megaphone, arXiv 1812.01371.
 """
 
 from __future__ import annotations
@@ -46,18 +44,21 @@ from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 1000
-"""What one step may cost, in about microseconds of one core, so that a publication waits no longer than 2 ms."""
+"""The processor time budget of one transfer step, chosen so that a publication waits at most 2 ms."""
 EARNED_US, EARNED_US_MOST = 4, 20_000
-"""What each publication adds to the next step, and all of them together. An overloaded matcher takes a step only after
-a long turn of batches. With steps of a fixed size it would be slowest to hand over when it most needs the help."""
+"""Extra budget for the next step per matched publication, and its cap.
+
+An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
+relief.
+"""
 SEND_US = 3
 SEND_BYTES_PER_US = 100
 TAKE_US = 7
 TAKE_BYTES_PER_US = 10
-"""An entry, sent or taken; and one more for every so many bytes of its normal form. As measured, rounded up."""
+"""Measured cost of sending (SEND_*) and applying (TAKE_*) a subscription: a fixed time plus a time per byte."""
 WINDOW_ENTRIES = 4096
 TELL_ENTRIES = 256
-"""A source is told of so many at once; each time costs it as much as ten entries."""
+"""Number of applied entries per acknowledgement. Each acknowledgement costs the source as much as ten entries."""
 CHUNK_ENTRIES = 256
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -65,7 +66,7 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 @dataclass(slots=True)
 class GroupTally:
-    """What went from one matcher to another in a key group, to be compared at the end: entries, and xor of digests."""
+    """The count and the XORed digests of a key group's transferred entries, which source and target compare."""
 
     count: int = 0
     digest: int = 0
@@ -77,7 +78,7 @@ def _groups_of(entries: list[SubscriptionChange]) -> Column:
 
 
 def _count(tallies: dict[int, GroupTally], entries: list[SubscriptionChange], groups: Column) -> None:
-    """Count what one message holds. Its entries of a group that follow one another have one digest, at both ends."""
+    """Add one message's entries to the tallies. Each run of entries in the same key group is hashed together."""
     ends = [*(np.flatnonzero(groups[1:] != groups[:-1]) + 1).tolist(), len(entries)]
     first = 0
     for group, end in zip(groups[[end - 1 for end in ends]].tolist(), ends, strict=True):
@@ -89,46 +90,43 @@ def _count(tallies: dict[int, GroupTally], entries: list[SubscriptionChange], gr
 
 @dataclass(slots=True)
 class OutgoingGroups:
-    """Key groups on their way to one matcher.
-
-    groups:        not begun. walking: the one that is being sent, and `subscriptions` what is left of it.
-    flight:        entries that were sent and are not in the target's index yet.
-    ended:         whether GroupsEnd was sent.
-    """
+    """The progress of sending key groups to one target matcher."""
 
     groups: deque[int] = field(default_factory=deque)
+    """The key groups that have not been started."""
     walking: int = 0
+    """The key group being sent. `subscriptions` holds its remaining ids."""
     subscriptions: deque[int] = field(default_factory=deque)
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     flight: int = 0
+    """Number of entries sent but not yet acknowledged."""
     ended: bool = False
+    """Whether GroupsEnd was sent."""
 
     @property
     def walked(self) -> bool:
-        """Whether every subscription that was there when its group's turn came has been sent."""
+        """Whether the initial contents of all key groups have been sent. Later changes are forwarded separately."""
         return not self.groups and not self.subscriptions
 
 
 @dataclass(slots=True)
 class IncomingGroups:
-    """Key groups on their way here from one matcher.
-
-    entries: have come and are not in the index yet, each with its key group.
-    untold:  how many are in the index without the source having been told.
-    end:     the source's GroupsEnd, None before it comes.
-    """
+    """The progress of receiving key groups from one source matcher."""
 
     entries: deque[tuple[SubscriptionChange, int]] = field(default_factory=deque)
+    """Received entries that are not yet in the index, each with its key group."""
     untold: int = 0
+    """Number of applied entries not yet acknowledged to the source."""
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     end: GroupsEnd | None = None
 
 
 class GroupTransfer:
-    """The part of the matcher `slot` in the change from `view` to `after`.
+    """Sends and receives the key groups of matcher `slot` for the change from `view` to `after`.
 
-    leftovers: subscriptions of the table that the matcher does not own and does not send.
-    apply:     puts an entry of a key group into the matcher's index and table, unless a newer one is there.
+    Args:
+        leftovers: Subscriptions in the table that await removal and must not be sent.
+        apply: Adds a received entry to the matcher's index and table, unless a newer one exists.
     """
 
     def __init__(
@@ -150,11 +148,11 @@ class GroupTransfer:
         self._earned_us = 0
         self._departures: dict[int, OutgoingGroups] = {}
         self._arrivals: dict[int, IncomingGroups] = {}
-        self.targets: dict[int, list[int]] = {}  # group that is sent from here -> its new holders
-        self.sources: dict[int, int] = {}  # group that comes -> the matcher that sends it
+        self.targets: dict[int, list[int]] = {}  # outgoing key group -> target matchers
+        self.sources: dict[int, int] = {}  # incoming key group -> source matcher
         self.lost: list[int] = np.flatnonzero(view.held_by(slot) & ~after.held_by(slot)).tolist()
-        self.entries = self.bytes = 0  # taken
-        self.sent_on = 0  # changes that belong to the snapshot and came after it had begun
+        self.entries = self.bytes = 0  # totals received
+        self.sent_on = 0  # changes forwarded after the snapshot began
         for group, source, target in group_moves(view.owners, after.owners):
             if source == slot:
                 self.targets.setdefault(group, []).append(target)
@@ -165,20 +163,20 @@ class GroupTransfer:
 
     @property
     def mixes(self) -> bool:
-        """Whether the index may hold subscriptions that are this matcher's in one of the two views only."""
+        """Whether the index may hold subscriptions that this matcher owns in only one of the two views."""
         return bool(self.lost or self.sources)
 
-    # What comes --------------------------------------------------------------------------------------------------
+    # Incoming messages
 
     def mark(self, access_point: int) -> None:
-        """Take an access point's Mark. The first one begins the copy; after it this access point tells both owners."""
+        """Handle an access point's Mark. The first Mark starts the copy."""
         self._begun = True
         self._unmarked.discard(access_point)
 
     def changed(self, access_point: int, change: SubscriptionChange, group: int) -> list[Instruction]:
-        """Return the messages that forward a change to the group's new holders; none if they get it another way.
+        """Return the messages that forward a subscription change to its key group's new owners.
 
-        That is so before the copy has begun, and behind the access point's Mark.
+        Nothing is forwarded before the copy starts, or after the access point's Mark, when it sends to both owners.
         """
         if not self._begun or access_point not in self._unmarked:
             return []
@@ -187,7 +185,7 @@ class GroupTransfer:
         return [self._send(target, [change]) for target in targets]
 
     def arrived(self, source: int, message: GroupCopy) -> None:
-        """Keep entries that have come; `step` applies them."""
+        """Queue received entries for `step` to apply."""
         arrival = self._arrivals[source]
         assert arrival.end is None, f"matcher {source} sends more after the end"
         groups = _groups_of(message.entries)
@@ -197,23 +195,23 @@ class GroupTransfer:
         self.entries += len(message.entries)
 
     def ended(self, source: int, message: GroupsEnd) -> None:
-        """Take the GroupsEnd of a source: nothing more comes from it."""
+        """Record a source's GroupsEnd, its last message in this transfer."""
         self._arrivals[source].end = message
 
     def taken(self, target: int, count: int) -> None:
-        """Take note that so many entries are in the target's index, so that as many more may be sent."""
+        """Handle a target's acknowledgement of `count` entries, which frees space in the send window."""
         self._departures[target].flight -= count
 
     def matched(self, publications: int) -> None:
-        """Record that the matcher has handled a batch of this size."""
+        """Increase the next step's time budget after matching this many publications."""
         self._earned_us = min(self._earned_us + EARNED_US * publications, EARNED_US_MOST)
 
-    # What is done ------------------------------------------------------------------------------------------------
+    # Transfer steps
 
     def step(self, spent_us: int = 0) -> tuple[list[Instruction], bool]:
-        """Work for a while; return what is to be sent, and whether there is more to do at once.
+        """Do one time-limited step. Return the messages to send, and whether more work is ready.
 
-        spent_us: what else this step has cost already.
+        `spent_us` is the part of the step's budget that the caller has already used.
         """
         out: list[Instruction] = []
         left = STEP_US + self._earned_us - spent_us
@@ -242,7 +240,7 @@ class GroupTransfer:
             subscription = departure.subscriptions.popleft()
             row = rows.get(subscription)
             if row is None or subscription in gone:
-                continue  # a leftover, or removed meanwhile, which the target hears as a change
+                continue  # awaiting removal, or already removed by a change that the target also receives
             chunk.append(row)
             left -= SEND_US + row.size // SEND_BYTES_PER_US
             if len(chunk) == CHUNK_ENTRIES:
@@ -272,8 +270,7 @@ class GroupTransfer:
         return left
 
     def _finish(self, out: list[Instruction]) -> None:
-        """Send GroupsEnd to each target that has everything, and Ready once all is sent, has come, and is as it was
-        sent."""
+        """Send GroupsEnd to each finished target, then Ready once all incoming groups are applied and verified."""
         if self._unmarked or self._said or self._leftovers.in_the_way:
             return
         for target, departure in self._departures.items():
