@@ -1,13 +1,23 @@
-"""Matched output: a log that loses nothing, written by the exit points, read by whoever analyses.
+"""The matched output: a durable log of publications that exit points write and analytics jobs read.
 
-    schema.py       the columns                       rows.py       plain rows <-> Arrow tables
-    write_ahead.py  what is written at once           sealing.py    write-ahead rows -> tables
-    segments.py     tables -> Parquet files           decoding.py   and back, a bounded part at a time
-    manifest.py     which of them are committed       slot_log.py   what one slot has committed
-    tidying.py      merging and removing segments     numbers.py    a set of offsets, or of sequences
-    slot_writer.py  all of it for one slot            adopting.py   slots that nobody plays
-    reader.py       reading while it is written       verify.py     checking all of it
-    disk.py         all that is asked of a disk       errors.py     what can be wrong
+Rows are first appended to write-ahead files, and later sealed: converted to Parquet segments listed in a manifest.
 
-Who appends what, and that nothing is appended twice, is the exit point's business: `cluster/exit_point/written.py`.
+    schema       the columns
+    rows         converts between Python rows and Arrow tables
+    write_ahead  the format and recovery of write-ahead files
+    sealing      converts write-ahead records to Arrow tables
+    segments     writes Parquet segments
+    decoding     reads segments in bounded memory
+    manifest     the list of a slot's committed segments
+    slot_log     commits segments, and fences old writers
+    tidying      compaction and retention
+    slot_writer  combines all of the above for one exit point slot
+    adopting     seals the write-ahead files of slots without an exit point
+    reader       reads the log while it is being written
+    verify       checks the log's integrity
+    number_set   finds duplicate and missing offsets
+    disk         the file system interface
+    errors       the exceptions
+
+The exit point decides what to append and prevents duplicates: see `cluster/exit_point/written.py`.
 """

@@ -1,12 +1,11 @@
-"""Seals the write-ahead files of exit points that are gone and will not come back.
+"""Seals the write-ahead files of exit points that no longer exist.
 
-They were left by an exit point that died while it was leaving, by a cluster that had more exit points, or by one that
-has ended. Two kinds of lock tell what is still in use:
+Such files remain after a crash during scale-in, a restart with fewer exit points, or a shutdown. Two file locks show
+what is still in use:
 
-    owner      of a slot: held by its exit point's process as long as it lives; the slot is left alone
-    running    of the log: shared by who started a cluster on it and by each exit point, held alone by who seals from
-               outside the cluster. It is needed as well, as nobody has `owner` between the death of a process and the
-               start of the next one. An exit point that starts while somebody seals waits until that is done.
+    owner      per slot, held by its exit point's process for its lifetime
+    running    per log, shared by the launcher and all exit points, and held exclusively while an external process
+               seals. It covers the gap in `owner` between a crash and the restart
 """
 
 from __future__ import annotations
@@ -25,19 +24,20 @@ from cluster.output.write_ahead import file_named
 
 RUNNING = f"{FOLDER}/running"
 JOIN_S = 60.0
-"""How long an exit point waits while somebody seals from outside; a thousand rows take 20 ms."""
+"""How long a starting exit point waits for an external process to finish sealing (about 20 ms per 1,000 rows)."""
 POLL_S = 0.05
 
 
 def left_behind(local: Disk, slot: int) -> bool:
-    """Tell whether a slot has write-ahead files."""
+    """Return whether a slot has write-ahead files."""
     return any((parts := file_named(name)) and parts[0] == "wal" for name in local.names(slot_folder(slot)))
 
 
 def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
-    """Return a shared hold on `running`, which says that a cluster runs on the log; wait while somebody seals.
+    """Take the shared `running` lock, which marks the log as in use by a cluster.
 
-    Raises: OutputError if that takes more than wait_s.
+    Raises:
+        OutputError: An external process is still sealing the log after `wait_s`.
     """
     held = _await(local, True, wait_s)
     if held is None:
@@ -53,15 +53,17 @@ def _await(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
 
 
 class Adopted(NamedTuple):
-    """rows: how many were sealed. failed: slots that could not be, and why. running: a cluster runs, so none was."""
+    """The result of sealing abandoned write-ahead files."""
 
     rows: int
     failed: dict[int, str]
+    """The error message of each slot that could not be sealed."""
     running: bool = False
+    """Whether nothing was sealed because a cluster is using the log."""
 
 
 def adopt(disk: Disk, local: LocalDisk, run: str, played: Collection[int]) -> Adopted:
-    """Seal the files of all slots but `played`, which have an exit point; for processes of the cluster."""
+    """Seal the write-ahead files of all slots except the `active` ones. Called from within the cluster."""
     rows = 0
     failed: dict[int, str] = {}
     for name in local.names(FOLDER):
@@ -80,17 +82,16 @@ def adopt(disk: Disk, local: LocalDisk, run: str, played: Collection[int]) -> Ad
                     rows += writer.sealed_rows
                     writer.close()
             except FencedError:
-                continue  # it is played again
+                continue  # an exit point has taken over the slot
             except (OutputError, OSError) as error:
-                failed[slot] = str(error)  # of what nobody plays nobody else is to end
+                failed[slot] = str(error)  # an error in an abandoned slot must not stop the caller
     return Adopted(rows, failed)
 
 
 def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
-    """Seal the files of a cluster that has ended, for a reader outside of it; do nothing while a cluster runs.
+    """Seal the write-ahead files of a stopped cluster, for an external reader. Does nothing while a cluster runs.
 
-    wait_s: how long to wait for the cluster's last processes to end.
-    Raises: nothing about the log: a slot that cannot be read or written, in a read-only folder say, is in `failed`.
+    Waits up to `wait_s` for the cluster's last processes to exit. I/O errors are returned in `failed`, not raised.
     """
     left = [slot for name in local.names(FOLDER) if (slot := slot_named(name)) is not None and left_behind(local, slot)]
     if not left:
@@ -106,7 +107,7 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
 
 
 def seal_ended_at(place: str) -> Adopted:
-    """Do the same for a log in a folder; nothing for one at a URI, as its write-ahead files are not there."""
+    """Call `seal_ended` for a local path. Remote URIs are skipped, because write-ahead files are always local."""
     if "://" in place and not place.startswith("file://"):
         return Adopted(0, {})
     disk = open_disk(place)
@@ -115,16 +116,16 @@ def seal_ended_at(place: str) -> Adopted:
 
 
 class Compacted(NamedTuple):
-    """What was done to a slot, in words. failed: some of it could not be done."""
+    """A description of one slot's compaction, and whether any part of it failed."""
 
     text: str
     failed: bool = False
 
 
 def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
-    """Seal write-ahead files and merge small segments, in all slots that nobody writes.
+    """Seal write-ahead files and merge small segments in every slot that has no running writer.
 
-    grace_s: how long readers still find the replaced files; the call returns after that.
+    Replaced files stay readable for `grace_s`, and the call returns only after deleting them.
     """
     done: dict[int, Compacted] = {}
     for name in disk.names(FOLDER):

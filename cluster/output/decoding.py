@@ -1,9 +1,8 @@
-"""Segments: Parquet files -> rows, a bounded part of them in memory at once.
+"""Reads Parquet segments in bounded memory.
 
-A reader takes the whole file, which is compressed and small, and compares its CRC-32 with what the manifest says before
-it looks at any of it. Its rows may take thousands of times as much: a text that repeats is in the file once. So they
-are decoded batch by batch, by what the manifest says that they take in memory. Segments of older
-releases have no such figure: these are decoded a few rows at a time, and the batches joined.
+The compressed file is read whole and checked against the manifest's CRC-32. Its decoded rows may be thousands of times
+larger, so they are decoded in batches sized from the manifest's memory statistics. Older segments lack those
+statistics, and are decoded a few rows at a time.
 """
 
 from __future__ import annotations
@@ -25,20 +24,21 @@ from cluster.output.schema import PLAIN, SCHEMA
 from cluster.output.segments import STEP_ROWS, MemoryTaken
 
 BATCH_BYTES = 32 << 20
-"""What a batch takes in memory at most, or twice that where long rows follow short ones."""
+"""Target memory size of a decoded batch. A batch may be twice as large if row sizes vary."""
 UNCOUNTED_ROWS = 1024
-"""Decoded at once where nobody has counted what they take: 64 MiB if each has a text of 64 KiB. Decoding takes a third
-more time so than in large batches, and no more than with threads."""
+"""Rows decoded at once from a segment without memory statistics: 64 MiB if each row has a 64 KiB string."""
 TABLE_BYTES = 1 << 30
-"""Columns of a larger table are left in chunks: one chunk cannot have more than 2 GiB of text."""
+"""Larger tables stay chunked, because one Arrow chunk holds at most 2 GiB of text."""
 
 
 def read_segment(
     disk: Disk, segment: Segment, columns: list[str] | None = None, filter: pc.Expression | None = None
 ) -> pa.Table:
-    """Return a segment's rows, all of them in memory. columns: which, None for all; filter: over any columns.
+    """Read a whole segment into memory, optionally selecting `columns` and filtering rows.
 
-    Raises: FileNotFoundError if it is not there; OutputError if it is not what the manifest says.
+    Raises:
+        FileNotFoundError: The segment's file does not exist.
+        OutputError: The file does not match the manifest.
     """
     file = _opened(_whole(disk, segment), segment)
     needed = None if filter is not None else columns
@@ -62,11 +62,13 @@ def read_batches(
     rows_max: int,
     offsets: range | None = None,
 ) -> Iterator[pa.RecordBatch]:
-    """Return an iterator over a segment's rows, in order, that holds the file and one batch in memory.
+    """Iterate over a segment's rows in order, holding only the compressed file and one batch in memory.
 
-    filter:  a pyarrow expression over plain columns, those before `numbers`. offsets: of the rows, None for all. Row
-             groups that either rules out by their statistics are not decoded.
-    Raises:  as read_segment, at once and not at the first row; OutputError later on for what cannot be decoded.
+    Raises as `read_segment` when called, and OutputError during iteration if decoding fails.
+
+    Args:
+        filter: A pyarrow expression over the scalar columns (`schema.PLAIN`). Also used to skip row groups.
+        offsets: The range of offsets to read, or None for all.
     """
     data = _whole(disk, segment)
     return _batches(data, segment, columns or SCHEMA.names, filter, rows_max, offsets)
@@ -94,7 +96,7 @@ def _batches(
         groups = _with_offsets(file, offsets)
         filter = (pc.field("offset") >= offsets.start) & (pc.field("offset") < offsets.stop) & filter
     elif filter is not None and file.num_row_groups > 1:
-        import pyarrow.dataset as ds  # it loads pandas where there is one, which takes a second
+        import pyarrow.dataset as ds  # imported late, because it loads pandas, which takes a second
 
         fragment = ds.ParquetFileFormat().make_fragment(pa.BufferReader(data))
         groups = [group.id for one in fragment.split_by_row_group(filter) for group in one.row_groups]
@@ -107,7 +109,7 @@ def _batches(
 
 
 def _with_offsets(file: pq.ParquetFile, offsets: range) -> list[int]:
-    """Return the row groups that may have rows of these offsets."""
+    """Return the row groups that may contain any of these offsets."""
     found = []
     for group in range(file.num_row_groups):
         bounds = file.metadata.row_group(group).column(0).statistics
@@ -119,7 +121,7 @@ def _with_offsets(file: pq.ParquetFile, offsets: range) -> list[int]:
 def _decoded(
     file: pq.ParquetFile, segment: Segment, columns: list[str], groups: list[int] | None, rows_max: int
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of these row groups, all if None, in batches that keep to BATCH_BYTES and `rows_max`."""
+    """Decode these row groups (all if None) into batches limited by BATCH_BYTES and `rows_max`."""
     counted = segment.step > 0
     rows = max(BATCH_BYTES * min(STEP_ROWS, segment.rows) // segment.step, 1) if counted else UNCOUNTED_ROWS
     with _decoding(segment):
@@ -143,7 +145,7 @@ def _decoded(
 
 
 def measure(disk: Disk, segment: Segment) -> MemoryTaken:
-    """Return what a segment's rows take in memory. Raises: as read_batches."""
+    """Decode a segment to measure the memory size of its rows. Raises as `read_batches`."""
     taken = MemoryTaken()
     for batch in read_batches(disk, segment, None, None, STEP_ROWS):
         taken.take(pa.Table.from_batches([batch]))
@@ -157,9 +159,9 @@ def _opened(data: bytes, segment: Segment) -> pq.ParquetFile:
 
 @contextmanager
 def _decoding(segment: Segment) -> Iterator[None]:
-    """Raise OutputError, with the segment's name, for what pyarrow cannot decode.
+    """Convert pyarrow's decoding errors to an OutputError that names the segment.
 
-    pyarrow raises OSError for damaged bytes too, which a caller would take for an error of the disk.
+    pyarrow raises OSError for corrupt data too, which callers would mistake for a disk error.
     """
     try:
         yield
@@ -170,7 +172,7 @@ def _decoding(segment: Segment) -> Iterator[None]:
 
 
 def _whole(disk: Disk, segment: Segment) -> bytes:
-    """Return a segment's file. Raises OutputError if it is not what the manifest says."""
+    """Read a segment's file. Raises OutputError if its size or checksum differs from the manifest."""
     data = disk.read(segment.path)
     if len(data) != segment.bytes:
         raise OutputError(

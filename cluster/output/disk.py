@@ -1,11 +1,10 @@
-"""The few things that a log asks of a disk; everything it writes goes through here.
+"""The file system interface of the matched output. Paths are relative to the log's folder, separated by `/`.
 
-Small, so that a double can stand in (`tests/properties/disks.py`): it keeps what is written and what is durable apart
-and dies before and after each single operation. Paths are relative to the log's folder, with `/`.
+The interface is small so that tests can substitute a fake (`tests/properties/disks.py`) that crashes at every
+operation.
 
-LocalDisk is a folder of this machine. RemoteDisk is any pyarrow or fsspec file system: it has no fsync and no append, a
-file appears as a whole when it is synced or closed, and to add to one is to write it again. Only segments and manifests
-are kept there; write-ahead files are always local.
+LocalDisk is a local folder. RemoteDisk wraps any pyarrow or fsspec file system, which has no fsync or append: a file
+appears whole when synced or closed, and appending rewrites it. Write-ahead files are therefore always local.
 """
 
 from __future__ import annotations
@@ -22,52 +21,52 @@ import pyarrow.fs as pafs
 
 
 class File(Protocol):
-    """A file that is being written. position: bytes in it."""
+    """A file open for appending. `position` is its size in bytes."""
 
     position: int
 
     def write(self, data: bytes) -> None:
-        """Add the bytes at the end; when this returns they survive the process, not the machine."""
+        """Append bytes. They survive a process crash, but not a power failure until `sync`."""
 
     def sync(self) -> None:
-        """Return when all that was written survives the machine."""
+        """Flush all written bytes to stable storage."""
 
     def cut(self, position: int) -> None:
-        """Take back what was written from this byte on."""
+        """Truncate the file to `position` bytes."""
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close the file."""
 
 
 class Disk(Protocol):
-    """A folder and what is below it."""
+    """The file operations on one directory tree."""
 
     def create(self, path: str) -> File:
-        """Make a new, empty file, with the folders above it; one that is there is emptied."""
+        """Create or truncate a file, creating its parent folders if needed."""
 
     def append(self, path: str) -> File:
-        """Open a file that is there, or make it, to write at its end."""
+        """Open a file for appending, creating it if needed."""
 
     def rename(self, path: str, to: str) -> None:
-        """Give a file another name; one that has that name is replaced, at once."""
+        """Rename a file, atomically replacing any file at the destination."""
 
     def sync_folder(self, path: str) -> None:
-        """Return when the names in this folder survive the machine."""
+        """Flush a folder's directory entries to stable storage."""
 
     def read(self, path: str) -> bytes:
         """Return a file's bytes. Raises FileNotFoundError."""
 
     def remove(self, path: str) -> None:
-        """Remove a file, if it is there."""
+        """Delete a file if it exists."""
 
     def names(self, folder: str) -> list[str]:
-        """Return the names in a folder, ascending; none if there is no such folder."""
+        """Return the sorted names in a folder, or an empty list if it does not exist."""
 
     def size(self, path: str) -> int:
-        """Return a file's bytes, -1 if it is not there."""
+        """Return a file's size in bytes, or -1 if it does not exist."""
 
     def locked(self, path: str) -> contextlib.AbstractContextManager[None]:
-        """Hold a lock that only one process has at a time; it is free when its holder dies."""
+        """Hold an exclusive inter-process lock, which is released if the process dies."""
 
 
 class _LocalFile:
@@ -94,7 +93,7 @@ class _LocalFile:
 
 
 class LocalDisk:
-    """A folder of this machine, or one that is mounted and keeps POSIX's promises."""
+    """A local folder, or a mounted one with POSIX semantics."""
 
     def __init__(self, root: str | Path) -> None:
         self.root = Path(root)
@@ -117,7 +116,7 @@ class LocalDisk:
             return _LocalFile(full, flags)
 
     def _make(self, folder: Path) -> None:
-        """Make a folder durably: its name is in its parent, which must be synced."""
+        """Create a folder and its parents durably, by syncing the parent of each new folder."""
         missing = [folder]
         while not missing[-1].parent.exists():
             missing.append(missing[-1].parent)
@@ -155,9 +154,9 @@ class LocalDisk:
             return -1
 
     def owned(self, path: str, *, shared: bool = False) -> contextlib.ExitStack | None:
-        """Return a hold on a lock as in `locked`, None if another has it; closing it lets it go.
+        """Try to take an exclusive or `shared` file lock without blocking.
 
-        shared: several may have it so at a time, and then nobody has it alone.
+        Returns a context that releases the lock when closed, or None if another process holds it.
         """
         held = contextlib.ExitStack()
         full = self.root / path
@@ -195,7 +194,7 @@ def _sync_folder(folder: Path) -> None:
 
 
 class _RemoteFile:
-    """Bytes that become a file when they are synced or closed."""
+    """Buffers writes in memory, and uploads the whole file on sync or close."""
 
     def __init__(self, system: Any, path: str, start: bytes) -> None:
         self._system = system
@@ -225,7 +224,7 @@ class _RemoteFile:
 
 
 class RemoteDisk:
-    """A folder of a pyarrow file system."""
+    """A folder on a pyarrow file system, such as an object store."""
 
     def __init__(self, system: pafs.FileSystem, root: str) -> None:
         self.system: Any = system
@@ -255,7 +254,7 @@ class RemoteDisk:
         self.system.move(self._full(path), full)
 
     def sync_folder(self, path: str) -> None:
-        """Do nothing: on such a file system a name is durable as soon as it is there."""
+        """Do nothing, because remote file systems make a new file durable at once."""
 
     def read(self, path: str) -> bytes:
         with self.system.open_input_stream(self._full(path)) as stream:
@@ -276,12 +275,12 @@ class RemoteDisk:
 
     @contextlib.contextmanager
     def locked(self, path: str) -> Iterator[None]:
-        """Lock nothing, as such a file system cannot: writers are told apart by the terms in their files' names."""
+        """Do nothing, because remote file systems have no locks. Writers use distinct terms in their file names."""
         yield
 
 
 def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
-    """Write a file so that it is there as a whole or not at all, and durable on return."""
+    """Write a file atomically and durably: write a temporary file, sync it, and rename it."""
     aside = f"{folder}/_{name}"
     file = disk.create(aside)
     try:
@@ -289,7 +288,7 @@ def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
         file.sync()
     except OSError:
         with contextlib.suppress(OSError):
-            disk.remove(aside)  # where there is no room, half a file takes some
+            disk.remove(aside)  # do not leave a partial file on a full disk
         raise
     finally:
         file.close()
@@ -298,9 +297,11 @@ def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
 
 
 def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
-    """Return the disk that a path or a URI means; what pyarrow does not know goes to fsspec.
+    """Open a local path or a URI, using fsspec for schemes that pyarrow does not support.
 
-    Raises: ValueError for a URI of a kind that neither knows, ImportError if its library is missing.
+    Raises:
+        ValueError: The URI scheme is unknown.
+        ImportError: The library for the scheme is not installed.
     """
     text = str(place)
     if "://" not in text:
@@ -311,9 +312,9 @@ def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
     try:
         system, path = pafs.FileSystem.from_uri(text)
     except (ValueError, OSError):
-        import fsspec  # only for what pyarrow has no own file system for
+        import fsspec  # optional dependency
 
-        # Many of these remember what was in a folder: whoever follows a log would not see what others add.
+        # Disable the directory cache, or a reader that follows the log would not see new files.
         other, path = fsspec.core.url_to_fs(text, use_listings_cache=False)
         system = pafs.PyFileSystem(pafs.FSSpecHandler(other))
     return RemoteDisk(system, path)

@@ -1,4 +1,4 @@
-"""What can be wrong with a log of matched output."""
+"""Exceptions of the matched output log."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ from cluster.errors import KittiwakeError
 
 
 class OutputError(KittiwakeError):
-    """A log that cannot be read or written as it is; the text names the file and what differs.
+    """The matched output log is corrupt or cannot be accessed.
 
-    file:  where, as the log names it. found, expected: what differs, None where that is no single value.
+    Args:
+        file: The affected file, relative to the log.
+        expected: The expected value, if the error is a mismatch.
+        found: The actual value, if the error is a mismatch.
     """
 
     code = "output"
@@ -22,7 +25,7 @@ class OutputError(KittiwakeError):
 
 
 class OffsetsGoneError(OutputError):
-    """Rows were asked for that retention has removed. first: the oldest offset of the slot that is still there."""
+    """The requested rows were deleted by retention. `first` is the slot's oldest remaining offset."""
 
     code = "offsets_gone"
 
@@ -38,6 +41,6 @@ class OffsetsGoneError(OutputError):
 
 
 class FencedError(OutputError):
-    """A later incarnation writes this slot's log: this one must stop."""
+    """A newer writer has taken over this slot's log, so this writer must stop."""
 
     code = "fenced"

@@ -1,14 +1,14 @@
-r"""The manifest of one slot: an append-only list of what has been committed, and of nothing else.
+r"""A slot's manifest: the append-only list of its committed segments.
 
     _kittiwake/slot-00003/manifest-TERM-ROLL        both ten digits
 
-A line is `crc json\n`: the CRC-32 of the JSON, begun with the CRC of the line before, eight hexadecimal digits. So a
-line that is changed, missing or out of place is seen. Each line is a transaction: what it adds and what it removes
-holds together. The last line may be torn by a crash: without its `\n`, or with zeros in it, it is no line yet.
+Each line is one atomic change, written as `crc json\n`. The CRC-32 (eight hex digits) is seeded with the previous
+line's, so a changed, missing or reordered line is detected. A last line that lacks its `\n` or contains zero bytes is a
+torn write, and is ignored.
 
-The first line is a Checkpoint: all that holds. Each writer of a slot has a term of its own, one more than the last, and
-begins with a file of its own, made aside and renamed; it begins another when the file has grown long. The highest name
-counts, so that a writer that was followed by another, and does not know it yet, changes nothing any more.
+The first line is a Checkpoint with the full state. Each new writer increments the term and atomically creates a new
+file; it rolls to another when the file grows long. Only the highest-named file counts, so a superseded writer has no
+effect.
 """
 
 from __future__ import annotations
@@ -28,39 +28,39 @@ FORMAT = 2
 number, and may lack `Segment.memory` and `Segment.step`."""
 FOLDER = "_kittiwake"
 LINES_MAX = 4096
-"""Lines after which a new file is begun: a reader's first look stays within a few megabytes."""
+"""Number of lines after which the manifest rolls to a new file, which keeps it within a few megabytes."""
 
 _NAME = re.compile(r"manifest-(\d{10})-(\d{10})")
 _SLOT = re.compile(r"slot-(\d{5,})")
 
 
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
-    """A file of committed rows of one slot and one day, offsets ascending, dense or not.
-
-    path:     relative to the log. first, last: offsets of its first and last row. bytes, checksum: the file's size and
-              CRC-32. epoch_first, epoch_last: of its rows; time_first_us, time_last_us: of their time_accepted.
-    memory:   bytes that its rows take when they are read. step: the most that 4,096 neighbours of them do. Both are 0
-              where nobody has counted.
-    """
+    """The manifest entry of a Parquet file with one slot's rows of one day. Offsets ascend, but may have gaps."""
 
     path: str
+    """Relative to the log's folder."""
     slot: int
     first: int
     last: int
+    """The last row's offset, inclusive."""
     rows: int
     bytes: int
     checksum: int
+    """CRC-32 of the file."""
     date: str
     epoch_first: int
     epoch_last: int
     time_first_us: int
+    """The earliest `time_accepted` of the rows."""
     time_last_us: int
     memory: int = 0
+    """Decoded size of all rows in bytes, or 0 if not measured."""
     step: int = 0
+    """Largest decoded size of 4,096 consecutive rows in bytes, or 0 if not measured."""
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """Offsets that damage has taken: a write-ahead file held them and could not be read. file: kept under this name."""
+    """An inclusive range of offsets lost to a corrupt write-ahead file, which is kept under the path `file`."""
 
     first: int
     last: int
@@ -68,9 +68,9 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Who writes: the run of the cluster (a name that no other run has), and the slot's incarnation in it.
+    """Identifies a slot's writer by the unique name of the cluster run and the exit point's incarnation.
 
-    Within a run an incarnation never takes over from a later one, however late it comes to try.
+    Within a run, an older incarnation can never take over from a newer one.
     """
 
     run: str = ""
@@ -78,30 +78,27 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", tag_field="kind"):
-    """All that holds: the segments, the offset of the next row to be sealed, what damage has taken.
-
-    first: no offset below it is there; retention has removed them. expired: how many rows it has removed so far.
-    """
+    """The first line of a manifest, with the slot's full state."""
 
     slot: int
     term: int
     claim: Claim
     first: int
+    """The oldest offset that retention has not deleted."""
     next: int
+    """The offset of the next row to seal."""
     segments: list[Segment]
     lost: list[Lost] = []
     expired: int = 0
+    """Total rows deleted by retention."""
     format: int = FORMAT
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field="kind"):
-    """Segments that are added and paths that are removed, together.
-
-    why:         seal, compact, expire, or count: the same segment again, with what its rows take in memory.
-    first, next: as in Checkpoint, after it. At `next` begins what the write-ahead files have more than the segments.
-    """
+    """A manifest line that atomically adds and removes segments, and updates the offsets `first` and `next`."""
 
     why: str
+    """`seal`, `compact`, `expire`, or `count` (adds memory statistics to an existing segment)."""
     first: int
     next: int
     added: list[Segment] = []
@@ -122,34 +119,33 @@ _decoder = msgspec.json.Decoder(Line)
 
 
 def slot_folder(slot: int) -> str:
-    """Return the folder of everything of a slot that is not a segment."""
+    """Return the folder of a slot's manifests, write-ahead files and locks."""
     return f"{FOLDER}/slot-{slot:05d}"
 
 
 def slot_named(name: str) -> int | None:
-    """Return the slot whose folder has this name, None for a name of something else."""
+    """Parse the slot number from a folder name, or return None if it is not a slot folder."""
     found = _SLOT.fullmatch(name)
     return int(found[1]) if found else None
 
 
 def manifest_name(term: int, roll: int) -> str:
-    """Return a manifest's name."""
     return f"manifest-{term:010d}-{roll:010d}"
 
 
 def manifest_named(name: str) -> tuple[int, int] | None:
-    """Return (term, roll) of a manifest's name, None for a name of something else."""
+    """Parse (term, roll) from a file name, or return None if it is not a manifest."""
     found = _NAME.fullmatch(name)
     return (int(found[1]), int(found[2])) if found else None
 
 
 def newest(names: list[str]) -> str | None:
-    """Return the name of the manifest that counts, None if there is none."""
+    """Return the current manifest's file name among `names`, or None if there is none."""
     return max((name for name in names if _NAME.fullmatch(name)), default=None)
 
 
 def encode_line(line: Line, chain: int) -> tuple[bytes, int]:
-    """Return the line's bytes and its CRC, with which the next one's begins. chain: that of the line before, or 0."""
+    """Encode a manifest line, and return it with its CRC. `chain` is the previous line's CRC, or 0."""
     body = _encoder.encode(line)
     checksum = zlib.crc32(body, chain)
     return b"%08x %s\n" % (checksum, body), checksum
@@ -157,10 +153,7 @@ def encode_line(line: Line, chain: int) -> tuple[bytes, int]:
 
 @dataclass(slots=True)
 class Manifest:
-    """What the lines of a manifest come to.
-
-    segments: by path. lines: read so far; end: the bytes that they take; chain: the CRC of the last one.
-    """
+    """The state of a slot's log, built by applying its manifest lines. See `Checkpoint` for the shared fields."""
 
     slot: int = 0
     term: int = 0
@@ -171,12 +164,15 @@ class Manifest:
     segments: dict[str, Segment] = field(default_factory=dict)
     lost: list[Lost] = field(default_factory=list)
     lines: int = 0
+    """Number of lines applied."""
     end: int = 0
+    """Total bytes of those lines."""
     chain: int = 0
+    """The CRC of the last line."""
     removed: list[str] = field(default_factory=list)
 
     def checkpoint(self) -> Checkpoint:
-        """Return a first line that says the same."""
+        """Return the current state as the first line of a new manifest."""
         return Checkpoint(
             slot=self.slot,
             term=self.term,
@@ -189,7 +185,7 @@ class Manifest:
         )
 
     def apply(self, line: Line) -> None:
-        """Take one more line. Raises AssertionError if it cannot follow what is there."""
+        """Apply the next manifest line. Raises AssertionError if it is inconsistent with the state."""
         if isinstance(line, Checkpoint):
             assert not self.lines, "a checkpoint that is not the first line"
             self.slot, self.term, self.claim, self.expired = line.slot, line.term, line.claim, line.expired
@@ -212,10 +208,10 @@ class Manifest:
 
 
 def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
-    """Apply the lines of `data`, which begins at byte `start` of the file; return the bytes of a torn last line.
+    """Apply the manifest lines in `data`, read from file position `start`. Return the size of a torn last line.
 
-    A last line that has zeros is torn as well, whatever is behind them: no line is written with any.
-    Raises: OutputError for a line whose checksum is not its own: damaged, missing, or out of place.
+    Raises:
+        OutputError: A line fails its checksum because it is corrupt, or because lines are missing or reordered.
     """
     position = 0
     while (stop := data.find(b"\n", position)) >= 0:
@@ -225,7 +221,7 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
         said = line[:8]
         if said != b"%08x" % checksum or line[8:9] != b" ":
             if b"\0" in line and stop == len(data) - 1:
-                break  # a power cut: not all of the last line has reached the disk, where zeros are then
+                break  # after a power failure, the unwritten part of the last line reads as zeros
             raise OutputError(
                 f"line {manifest.lines + 1}, at byte {start + position}, is damaged or out of place: "
                 f"its checksum is {checksum:08x}, it says {said!r}",
@@ -243,7 +239,7 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
 
 
 def read_manifest(data: bytes, file: str) -> tuple[Manifest, int]:
-    """Return what a whole manifest comes to, and the bytes of a torn last line. Raises OutputError."""
+    """Parse a manifest file. Return its state and the size of a torn last line. Raises OutputError if corrupt."""
     manifest = Manifest()
     torn = read_on(manifest, data, file)
     if not manifest.lines:
@@ -252,7 +248,7 @@ def read_manifest(data: bytes, file: str) -> tuple[Manifest, int]:
 
 
 def read_newest(disk: Disk, slot: int) -> Manifest:
-    """Return what the newest manifest of a slot says; an empty one if there is none. Raises OutputError."""
+    """Read a slot's current manifest, or return an empty one if there is none. Raises OutputError if corrupt."""
     folder = slot_folder(slot)
     for _ in range(5):
         name = newest(disk.names(folder))
@@ -262,5 +258,5 @@ def read_newest(disk: Disk, slot: int) -> Manifest:
         try:
             return read_manifest(disk.read(path), path)[0]
         except FileNotFoundError:
-            continue  # a newer one has taken its place
+            continue  # replaced by a newer manifest since the listing
     raise OutputError("manifests vanish as fast as they are listed", file=folder)

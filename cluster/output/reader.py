@@ -1,13 +1,12 @@
-"""Reading a log of matched output while it is written: only what is committed, each row once.
+"""Reads the committed rows of the matched output, also while it is being written.
 
     log = open_log("~/.local/state/kittiwake/local/output")
     log.refresh()
     for slot, there in log.slots().items():
         for table in log.rows(slot, there.first, there.next): ...
 
-A reader asks no one. It looks at each slot's newest manifest, and what that lists is there until compaction or
-retention removes it: then the file stays for a grace period, and after it the reader looks again, and reads the same
-rows where they are now. Rows that retention has removed are an OffsetsGoneError.
+A reader needs no running cluster, only each slot's newest manifest. If compaction has deleted a listed file, the reader
+reloads the manifest and reads the same rows from the merged segment. Rows deleted by retention raise OffsetsGoneError.
 """
 
 from __future__ import annotations
@@ -39,18 +38,18 @@ from cluster.output.segments import ROW_GROUP
 _Read = TypeVar("_Read")
 
 _LOOKS = 5
-"""How often a reader looks again when files vanish under it; each time it has the newest manifest."""
+"""Maximum number of attempts when files are replaced between listing and reading them."""
 
 
 class SlotRange(NamedTuple):
-    """first: the oldest offset that is still there; next: one past the last that is committed."""
+    """A slot's readable offsets, from `first` up to but excluding `next`."""
 
     first: int
     next: int
 
 
 class Log:
-    """A log of matched output, as of the last refresh()."""
+    """A snapshot of the matched output's committed segments, as of the last `refresh`."""
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
@@ -58,24 +57,24 @@ class Log:
         self._torn: dict[int, int] = {}
 
     def refresh(self) -> None:
-        """Look at what is committed now. Raises OutputError for a damaged manifest."""
+        """Reload the manifests of all slots. Raises OutputError if one is corrupt."""
         for name in self.disk.names(FOLDER):
             slot = slot_named(name)
             if slot is not None:
                 self.refresh_slot(slot)
 
     def refresh_slot(self, slot: int) -> None:
-        """Look at what one slot has committed now. Raises OutputError."""
+        """Reload one slot's manifest. Raises OutputError if it is corrupt."""
         folder = slot_folder(slot)
         for _ in range(_LOOKS):
             name = newest(self.disk.names(folder))
             if name is None:
-                return  # its writer has only begun
+                return  # the writer has not created a manifest yet
             path = f"{folder}/{name}"
             try:
                 data = self.disk.read(path)
             except FileNotFoundError:
-                continue  # a newer one has taken its place
+                continue  # replaced by a newer manifest since the listing
             manifest, self._torn[slot] = read_manifest(data, path)
             if manifest.slot != slot:
                 raise OutputError(f"is of slot {manifest.slot}", file=path, expected=slot, found=manifest.slot)
@@ -92,23 +91,23 @@ class Log:
         raise OutputError("manifests vanish as fast as they are listed", file=folder)
 
     def slots(self) -> dict[int, SlotRange]:
-        """Return the slots that have a log, and which of their offsets are there."""
+        """Return the range of readable offsets of each slot."""
         return {slot: SlotRange(one.first, one.next) for slot, one in sorted(self._manifests.items())}
 
     def lost(self, slot: int) -> list[Lost]:
-        """Return the offsets that damage has taken; reading passes over them."""
+        """Return a slot's offset ranges that were lost to corruption. Reads skip them."""
         return list(self._manifests[slot].lost)
 
     def manifest(self, slot: int) -> Manifest:
-        """Return all that is known of a slot; not to be changed."""
+        """Return a slot's manifest. Callers must not modify it."""
         return self._manifests[slot]
 
     def torn(self, slot: int) -> int:
-        """Return the bytes of the manifest's last line that are no line: of a write underway, or of a crash."""
+        """Return the size in bytes of an incomplete last manifest line, from a crash or a write in progress."""
         return self._torn.get(slot, 0)
 
     def segments(self, slot: int | None = None, first: int | None = None, stop: int | None = None) -> list[Segment]:
-        """Return the segments that hold rows of these offsets, from `first` up to before `stop`, by slot and offset."""
+        """Return the segments that overlap the offsets [first, stop), sorted by slot and offset."""
         return sorted(
             (
                 one
@@ -121,10 +120,15 @@ class Log:
         )
 
     def read(self, segment: Segment, columns: list[str] | None = None, filter: pc.Expression | None = None) -> pa.Table:
-        """Return the rows of a segment, wherever compaction has put them meanwhile.
+        """Read a segment's rows, even if compaction has since merged them into another file.
 
-        columns: which, None for all. filter: a pyarrow expression over any columns.
-        Raises:  OutputError for a file that is not what the manifest says; OffsetsGoneError if retention has had it.
+        Args:
+            columns: The columns to read, or None for all.
+            filter: A pyarrow expression over any columns.
+
+        Raises:
+            OutputError: The file does not match the manifest.
+            OffsetsGoneError: Retention has deleted the rows.
         """
         found = self._resolve(segment, filter, lambda one, wanted: read_segment(self.disk, one, columns, wanted))
         return pa.concat_tables(found)
@@ -136,17 +140,14 @@ class Log:
         filter: pc.Expression | None = None,
         rows_max: int = 16_384,
     ) -> Iterator[pa.RecordBatch]:
-        """Yield the same rows in batches, however large the segment is: its file is in memory, and one batch.
-
-        filter: over plain columns alone, those before `numbers`. Raises: as read().
-        """
+        """Like `read`, but yield batches to bound memory use. `filter` may use only scalar columns."""
         for found in self._resolve(segment, filter, partial(self._batches, columns=columns, rows_max=rows_max)):
             yield from found
 
     def _resolve(
         self, segment: Segment, filter: pc.Expression | None, read: Callable[[Segment, pc.Expression | None], _Read]
     ) -> list[_Read]:
-        """Return what `read` gives of the segment, or of those that its rows are in now."""
+        """Call `read` on the segment or, if its file is gone, on the segments that now contain its rows."""
         try:
             return [read(segment, filter)]
         except FileNotFoundError:
@@ -178,11 +179,9 @@ class Log:
         raise OutputError("its rows move as fast as they are looked for", file=segment.path)
 
     def rows(self, slot: int, first: int, stop: int, columns: list[str] | None = None) -> Iterator[pa.Table]:
-        """Yield the slot's rows from offset `first` up to before `stop`, segment by segment.
+        """Yield a slot's rows with offsets in [first, stop), as tables of up to about 32 MiB.
 
-        Each segment is one table, or several where its rows take more than about 32 MiB; one table at a time is in
-        memory. Within a segment offsets ascend; segments of two days may overlap in their offsets.
-        Raises: as read(); OffsetsGoneError if `first` is not there any more.
+        Offsets ascend within a segment, but segments of different days may overlap. Raises as `read`.
         """
         there = self._manifests[slot]
         if first < there.first:
@@ -211,21 +210,22 @@ class Log:
 
 
 def open_log(place: str | Path) -> Log:
-    """Return the log in a folder, or at a URI of a pyarrow or fsspec file system, with what is committed now.
+    """Open the matched output at a local path, or at a pyarrow or fsspec URI.
 
-    Raises: OutputError if there is none, or its manifest is damaged.
+    Raises:
+        OutputError: There is no log, or a manifest is corrupt.
     """
     return log_on(open_disk(place))
 
 
 def check_there(disk: Disk) -> None:
-    """Raise OutputError if there is no log on a disk."""
+    """Raise OutputError if the disk contains no matched output."""
     if not disk.names(FOLDER):
         raise OutputError(f"no matched output: there is no folder {FOLDER} in it", file=str(disk))
 
 
 def log_on(disk: Disk) -> Log:
-    """Return the log on a disk; as open_log."""
+    """Open the matched output on a `Disk`. Raises as `open_log`."""
     check_there(disk)
     log = Log(disk)
     log.refresh()

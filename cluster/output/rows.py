@@ -1,8 +1,7 @@
-"""Rows <-> Arrow tables, exact in both directions.
+"""Lossless conversion between Python rows and Arrow tables.
 
-`RowColumns` takes rows one after the other as plain Python values and becomes one table: about 7 us a row of six
-attributes, of which most is telling the attributes apart by type. Columns are made of their bytes: pyarrow's own
-conversion takes decimals by way of text, and loads pandas, where there is one, to see whether a list is a series.
+Building a table takes about 7 us per row of six attributes. Columns are built from raw buffers, because pyarrow's own
+conversion parses decimals as text and imports pandas.
 """
 
 from __future__ import annotations
@@ -21,10 +20,7 @@ Value = bool | int | float | str | None
 
 
 class Row(NamedTuple):
-    """A publication that was released. Times in microseconds since 1970; attributes as the publisher gave them.
-
-    subscriptions: ascending; an array of int64 ("q") is taken as it is, others number by number.
-    """
+    """One publication in the matched output; see `schema.py`. Times are Unix microseconds."""
 
     offset: int
     epoch: int
@@ -36,11 +32,12 @@ class Row(NamedTuple):
     time_released_us: int
     attributes: Mapping[str, Value]
     subscriptions: Sequence[int]
+    """The matching subscription ids in ascending order. An `array("q")` is copied fastest."""
     clients: list[str]
 
 
 class _Maps:
-    """A map or list column in the making: where each row's entries begin, the names or elements, a map's values."""
+    """A builder for a map or list column: each row's start index, the keys or elements, and the map's values."""
 
     __slots__ = ("begins", "names", "values")
 
@@ -51,7 +48,7 @@ class _Maps:
 
 
 class RowColumns:
-    """Rows of one slot, column by column, until they are made a table."""
+    """Accumulates one slot's rows in columns, to build an Arrow table."""
 
     def __init__(self, slot: int) -> None:
         self._slot = slot
@@ -66,11 +63,11 @@ class RowColumns:
 
     @property
     def subscriptions(self) -> int:
-        """How many subscriptions these rows name in all."""
+        """The total number of subscription ids in the accumulated rows."""
         return len(self._subscriptions)
 
     def add(self, row: Row) -> None:
-        """Take a row. Offsets must come ascending."""
+        """Append a row. Offsets must ascend."""
         offset, epoch, publisher, instance, sequence, published, accepted, released, attributes = row[:9]
         plain = self._plain
         plain[0].append(offset)
@@ -139,7 +136,7 @@ _TIME = SCHEMA.field("time_accepted").type
 
 
 def _fixed(values: Any, kind: Any, arrow: pa.DataType, valid: list[bool] | None = None) -> pa.Array:
-    """Return numbers as an array; valid: which of them are not null."""
+    """Build an Arrow array of fixed-width numbers. `valid` marks the non-null values."""
     bits = None if valid is None or all(valid) else pa.py_buffer(_bits(valid))
     return pa.Array.from_buffers(arrow, len(values), [bits, pa.py_buffer(np.asarray(values, kind).tobytes())])
 
@@ -149,7 +146,7 @@ def _bits(values: Any) -> bytes:
 
 
 def flags(values: Any) -> pa.Array:
-    """Return truth values as an array."""
+    """Build an Arrow array of booleans."""
     return pa.Array.from_buffers(pa.bool_(), len(values), [None, pa.py_buffer(_bits(values))])
 
 
@@ -172,7 +169,7 @@ def _list_array(begins: list[int], values: pa.Array, name: str) -> pa.Array:
 
 
 def decimals(numbers: list[int]) -> pa.Array:
-    """Return the ints, from -2**63 to 2**64 - 1, as an array of INTEGER: 16 bytes each."""
+    """Build an Arrow decimal array from integers between -2**63 and 2**64 - 1."""
     halves = np.empty((len(numbers), 2), np.uint64)
     halves[:, 0] = [number & 0xFFFFFFFFFFFFFFFF for number in numbers]
     halves[:, 1] = [0xFFFFFFFFFFFFFFFF if number < 0 else 0 for number in numbers]
@@ -186,7 +183,7 @@ def int64s(column: pa.ChunkedArray) -> Any:
 
 
 def table_of(slot: int, rows: Iterable[Row]) -> pa.Table:
-    """Return rows of a slot, offsets ascending, as a table of SCHEMA."""
+    """Build a table of SCHEMA from one slot's rows, given in offset order."""
     columns = RowColumns(slot)
     for row in rows:
         columns.add(row)
@@ -194,10 +191,10 @@ def table_of(slot: int, rows: Iterable[Row]) -> pa.Table:
 
 
 def attributes_of(row: Mapping[str, Any]) -> dict[str, Value]:
-    """Return a row's attributes as the publisher gave them; the order of names is not kept.
+    """Rebuild a publication's attributes from an output row. The order of the names is not preserved.
 
-    Shape:   `row` has the columns numbers, integers, strings, flags and nulls: a dict from Table.to_pylist() (maps are
-             lists of pairs) or a pyspark Row's asDict() (maps are dicts). Integers may be Decimals or ints.
+    `row` is a dict from `Table.to_pylist()` or pyspark's `Row.asDict()`, with the columns numbers, integers, strings,
+    flags and nulls.
     """
     found: dict[str, Value] = {}
     for name in ("numbers", "strings", "flags"):

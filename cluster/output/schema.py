@@ -1,24 +1,22 @@
-"""The columns of matched output: what Spark, the analytics and everyone else may rely on.
+"""The stable schema of the matched output. Each matched publication (each publication, with `output.all`) is one row.
 
-One row is one publication that the cluster has matched (or any it has released, by `output.all`), once.
-
-    offset         place in the slot's log: dense from 0, never used twice
-    slot           of the exit point that wrote it; (slot, offset) names the row
-    epoch          of the view in which it was released
+    offset         position in the slot's log, consecutive from 0 and never reused
+    slot           the exit point that wrote the row; (slot, offset) identifies the row
+    epoch          the view in which the publication was released
     publisher, instance, sequence
-                   the publisher's name, the number of its instance (a uint64, so a decimal), and its number of the
-                   publication; the three together name the publication for good
-    time_published by the publisher's clock; null if it did not say
-    time_accepted  by the clock of the connection point that took it in
-    time_released  by the clock of the exit point; the three in microseconds, UTC
+                   the publisher's name, instance id (a uint64, stored as a decimal) and sequence number, which
+                   together identify the publication
+    time_published the publisher's timestamp, or null if it sent none
+    time_accepted  when the connection point accepted the publication
+    time_released  when the exit point released it; all times are UTC microseconds
     numbers, integers, strings, flags
-                   the attributes by type: floats, ints (from -2**63 to 2**64 - 1, hence decimals), texts, booleans
-    nulls          names of the attributes that are null: `exists` holds for them
-    subscriptions  the cluster's numbers of those that matched, ascending (client << 20 | the client's own number)
-    clients        the ids of the clients that hold them, ascending, each once
+                   the attributes by type: floats, integers (-2**63 to 2**64 - 1, as decimals), text, booleans
+    nulls          the names of the null attributes, for which `exists` is true
+    subscriptions  the sorted ids of the matching subscriptions (client << 20 | the client's subscription number)
+    clients        the sorted, distinct ids of their clients
 
-No attribute is in two of the four maps, nor in one of them and in `nulls`. The partition column `date` is not in the
-file: it is the UTC day of time_accepted, and the name of the folder that the file is in.
+Each attribute appears in only one column. The partition column `date`, the UTC day of time_accepted, is stored in the
+folder name instead of the file.
 """
 
 from __future__ import annotations
@@ -61,7 +59,7 @@ SCHEMA = pa.schema(
 )
 
 PLAIN = SCHEMA.names[: SCHEMA.names.index("numbers")]
-"""The columns that are neither map nor list."""
+"""The names of the scalar columns."""
 
 DAY_US = 86_400_000_000
 _EPOCH = date(1970, 1, 1)
@@ -73,5 +71,5 @@ def date_of(time_us: int) -> str:
 
 
 def folder_of(day: str) -> str:
-    """Return the folder, below the output's own, that holds the segments of a day."""
+    """Return the partition folder for a day's segments, relative to the log."""
     return f"date={day}"

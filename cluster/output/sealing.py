@@ -1,7 +1,7 @@
-"""Write-ahead rows -> Arrow tables.
+"""Converts write-ahead records to Arrow tables.
 
-The only place in which an exit point's process looks into attributes, in a thread that shares the interpreter with the
-machine: so it lets go of the interpreter every few milliseconds, and does little in Python for each row.
+This runs in a thread of the exit point's process and decodes every publication's attributes. It calls `yield_gil` about
+every millisecond, so that it does not stall the exit point's state machine.
 """
 
 from __future__ import annotations
@@ -20,18 +20,17 @@ from cluster.wire.content import CONTENT, take_content
 BREATH_US = 1000
 ROW_US = 10
 SUBSCRIPTIONS_PER_US = 20
-"""Time between two breaths, and about how much of it a row of six attributes takes, and whom it was matched by."""
+"""The work between two releases of the GIL, and the estimated costs per row and per subscription id."""
 PIECE_ROWS = 500
 PIECE_SUBSCRIPTIONS = 1 << 17
 PIECE_BYTES = 4 << 20
-"""Of so many rows, of those that name so many, or whose attributes have so many bytes, a table is made at once: one or
-two milliseconds without a breath."""
+"""Limits on the rows converted in one call, so that the conversion holds the GIL for only 1 to 2 ms."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
 
 def _attributes(publication: bytes) -> dict[str, bool | int | float | str | None]:
-    """Return a publication's attributes. What an MQTT client has sent besides is not kept: it would be there twice."""
+    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them."""
     attributes = _decode(publication)
     if CONTENT in attributes:
         take_content(attributes)
@@ -39,9 +38,9 @@ def _attributes(publication: bytes) -> dict[str, bool | int | float | str | None
 
 
 def client_name(client: int, names: Mapping[int, str]) -> str:
-    """Return a client's id, or `?SLOT.SESSION` if nobody knows it any more.
+    """Return a client's id, or the placeholder `?SLOT.SESSION` if it is no longer known.
 
-    Such a name is not told apart from the id of a client that happens to begin with `?`.
+    The placeholder cannot be distinguished from a real client id that starts with `?`.
     """
     name = names.get(client)
     return f"?{client >> SESSION_BITS}.{client & SESSION_MASK}" if name is None else name
@@ -90,5 +89,5 @@ def table_of_rows(
                 left_us = BREATH_US
                 breathe()
     pieces.append(columns.table())
-    # In one chunk, as all that reads it expects; pyarrow lets go of the interpreter for that.
+    # Readers expect a single chunk. pyarrow releases the GIL while combining.
     return pa.concat_tables(pieces).combine_chunks()

@@ -1,11 +1,9 @@
-"""Segments: tables of one slot and one day -> Parquet files. `decoding.py` reads them.
+"""Writes segments: Parquet files with one slot's rows of one day. `decoding.py` reads them.
 
-    date=2017-06-01/00003-0000000000000042-7.12.parquet       slot, first offset, writer's term, which of its segments
+    date=2017-06-01/00003-0000000000000042-7.12.parquet       slot, first offset, writer's term, counter
 
-A segment is written under a name that begins with `_`, which Spark's own reader passes over, synced, renamed, and its
-folder synced; only then may a manifest list it. Names are never used twice.
-
-Tables are encoded as they come, so that one row group of them is in memory, and the file that they become.
+A segment is written under a temporary name starting with `_`, which Spark ignores, and then synced and renamed. Only
+then may a manifest list it. Names are never reused. Only one row group and the encoded file are in memory at a time.
 """
 
 from __future__ import annotations
@@ -24,19 +22,21 @@ from cluster.output.schema import DAY_US, SCHEMA, date_of, folder_of
 
 ROW_GROUP = 131_072
 ROW_GROUP_BYTES = 64 << 20
-"""Rows of a row group, and what they take in memory: there are fewer where they are long."""
+"""Maximum rows and decoded bytes per Parquet row group."""
 PAGE_ROWS = 64
-"""After so many values the encoder looks whether a page has its megabyte. Long texts would make one of 64 MiB by its
-own 1,024, all of which whoever reads the page has in memory; ordinary rows are encoded as fast."""
+"""Number of values after which the Parquet encoder checks the page size.
+
+With the default of 1,024, long strings would produce 64 MiB pages, which a reader must hold in memory.
+"""
 STEP_ROWS = 4096
-"""Neighbouring rows of which `Segment.step` says what they take."""
+"""Number of consecutive rows over which `Segment.step` measures the decoded size."""
 
 COMPRESSION_LEVEL = 1
-"""Of zstd: 3 made segments 4 % smaller and took 1.6 times the time on Madrid's readings."""
+"""The zstd level. Level 3 made the Madrid data only 4 % smaller, and took 1.6 times as long."""
 
 
 def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
-    """Return the table's rows by the day of time_accepted, days ascending, offsets ascending within each."""
+    """Split a table by the UTC day of time_accepted. Days ascend, and the row order is preserved."""
     days = np.floor_divide(int64s(table.column("time_accepted")), DAY_US)
     found = np.unique(days)
     if len(found) == 1:
@@ -45,7 +45,7 @@ def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
 
 
 def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
-    """Return the tables as one Parquet file, and how many rows it has; one row group at a time is in memory."""
+    """Encode tables as one Parquet file, and return its bytes and row count."""
     sink = pa.BufferOutputStream()
     rows = 0
     with pq.ParquetWriter(
@@ -89,14 +89,14 @@ _LEAVES = [
 
 
 class MemoryTaken:
-    """Adds up what rows take in memory, table by table: `memory` and `step` of `Segment`."""
+    """Measures the decoded size of a segment's rows, for `Segment.memory` and `Segment.step`."""
 
     def __init__(self) -> None:
         self.memory = self.step = 0
         self._rows = self._bytes = 0
 
     def take(self, table: pa.Table) -> None:
-        """Count a table in."""
+        """Add a table to the measurement."""
         for first in range(0, len(table), STEP_ROWS):
             part = table.slice(first, STEP_ROWS)
             size = part.nbytes
@@ -109,7 +109,7 @@ class MemoryTaken:
 
 
 class _Passing:
-    """Passes tables on to the encoder, and collects what the manifest says of their segment."""
+    """Iterates over tables for the encoder, while collecting the segment's statistics for the manifest."""
 
     def __init__(self, tables: Iterable[pa.Table]) -> None:
         self._tables = tables
@@ -131,15 +131,17 @@ class _Passing:
 
 
 def _widened(bounds: tuple[int, int] | None, values: np.ndarray) -> tuple[int, int]:
-    """Return the least and the greatest of the values, and of what was found before."""
+    """Extend the (minimum, maximum) pair `bounds` to include the values."""
     least, greatest = int(values.min()), int(values.max())
     return (least, greatest) if bounds is None else (min(least, bounds[0]), max(greatest, bounds[1]))
 
 
 def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -> Segment:
-    """Write rows of one slot and `day` to a durable file; return its entry for the manifest.
+    """Durably write one slot's rows of one day as a segment, and return its manifest entry.
 
-    tables: at least one, none empty. name: tells the file from others of the slot that begin with the same row.
+    Args:
+        tables: One or more non-empty tables.
+        name: A suffix that distinguishes the file from others with the same first offset.
     """
     passing = _Passing(tables)
     data, rows = encode_segment(passing)

@@ -1,11 +1,11 @@
-"""What one slot has committed, and how it commits more.
+"""Commits segments to a slot's manifest, and fences superseded writers.
 
-A commit is: segments written aside, synced, renamed, their folders synced; then one line at the end of the manifest,
-synced. A crash before the line leaves files that no manifest lists, of names that are never used again.
+A commit durably writes the segments, then appends and syncs one manifest line. A crash in between leaves only unlisted
+files, whose names are never reused.
 
-One writer of a slot writes at a time. A new one takes over under a lock: it reads the newest manifest and puts one of
-its own, with all that held and the next term, in its place. A former writer that is not dead (a stopped process that
-goes on) looks under the same lock before each line whether its manifest is still the newest, and is fenced if not.
+A new writer takes over under a lock by replacing the manifest with a checkpoint in the next term. Before each commit a
+writer checks, under the same lock, that its manifest is still the newest. A suspended process that resumes is thus
+fenced.
 """
 
 from __future__ import annotations
@@ -34,12 +34,14 @@ from cluster.output.segments import by_day, write_segment
 
 
 class SlotLog:
-    """The log of a slot, held by one writer."""
+    """The exclusive writer of one slot's manifest and segments."""
 
     def __init__(self, disk: Disk, slot: int, claim: Claim, *, locks: Disk | None = None) -> None:
-        """Take over. locks: where the lock is, if not on the disk itself.
+        """Take over the slot's log. `locks` is the disk for the lock file, by default `disk`.
 
-        Raises: FencedError if a later incarnation of the same run has it already; OutputError for a damaged manifest.
+        Raises:
+            FencedError: A newer incarnation of the same cluster run already owns the log.
+            OutputError: The manifest is corrupt.
         """
         self.disk = disk
         self.slot = slot
@@ -66,11 +68,11 @@ class SlotLog:
 
     @property
     def term(self) -> int:
-        """This writer's: one more than the last one's."""
+        """This writer's term, which is one higher than the previous writer's."""
         return self.manifest.term
 
     def _begin(self, roll: int) -> None:
-        """Put a manifest that begins with a checkpoint in the place of the newest; the lock is held."""
+        """Replace the manifest with a new file that starts with a checkpoint. The caller holds the lock."""
         line, chain = encode_line(self.manifest.checkpoint(), 0)
         name = manifest_name(self.term, roll)
         write_whole(self.disk, self._folder, name, line)
@@ -82,22 +84,23 @@ class SlotLog:
                 self.disk.remove(f"{self._folder}/{old}")
 
     def write(self, tables: Iterable[pa.Table], day: str) -> Segment:
-        """Write a segment that no manifest lists yet; its name is never used again."""
+        """Write a segment under a unique name, without committing it."""
         self._made += 1
         return write_segment(self.disk, tables, day, f"{self.term}.{self._made}")
 
     def seal(self, table: pa.Table, next: int, lost: Iterable[Lost] = ()) -> list[Segment]:
-        """Commit the rows of the slot below offset `next` that are not committed yet; return their segments."""
+        """Write the table as one segment per day, and commit the log up to offset `next`. Return the segments."""
         assert not len(table) or table.column("offset")[0].as_py() >= self.manifest.next, "rows are sealed twice"
         added = [self.write([rows], day) for day, rows in (by_day(table) if len(table) else [])]
         self.commit(Change(why="seal", first=self.manifest.first, next=next, added=added, lost=list(lost)))
         return added
 
     def commit(self, change: Change) -> None:
-        """Let the change hold.
+        """Durably append a change to the manifest.
 
-        Raises: FencedError if another writer has taken over; OSError if the disk cannot, then the change does not hold,
-                and the manifest is begun anew before the next.
+        Raises:
+            FencedError: Another writer has taken over.
+            OSError: The write failed. The change is not applied, and the next commit starts a new manifest file.
         """
         with self._locks.locked(self._lock):
             if newest(self.disk.names(self._folder)) != self._name:

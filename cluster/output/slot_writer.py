@@ -1,17 +1,16 @@
-"""Writes one slot's log: rows as they are released, segments of them later, merged and removed in the end.
+"""Writes one slot's log, from the write-ahead file to compacted segments.
 
-    append   a record to the write-ahead file; it survives the process
-    sync     the file is on disk; several appends share one
-    rotate   the file is closed and another begun, when it is large or old
-    seal     a closed file's rows become segments, one a day; their marks are written; the file is removed
-    tidy     small segments are merged, old ones removed; files that are listed no more go after a grace period
+    append   write records to the write-ahead file, where they survive a process crash
+    sync     flush the file to disk, once for several appends
+    rotate   close the file and start a new one
+    seal     convert a closed file to segments, save its publisher watermarks (marks), and delete it
+    tidy     merge small segments and delete expired ones
 
-Opening takes over from whoever wrote the slot before, from what is on its disk: a dead writer's rows are read up to
-where they are whole, synced, and sealed as any others, under the offsets that they have.
+A new writer recovers its predecessor's intact records, and seals them under their original offsets.
 
-`append` and `name_clients` may be called by one thread, `sync` by another, and all else by a third; nothing here starts
-one, or knows the time. What raises OSError with no_room() has changed nothing and may be tried again; any other error
-of the disk ends the writer: what a failed sync has left on disk nobody knows.
+One thread may call `append` and `name_clients`, a second `sync`, and a third everything else. An OSError for which
+`is_disk_full` is true changes nothing and can be retried. Any other disk error is fatal, because the state on disk
+after a failed sync is unknown.
 """
 
 from __future__ import annotations
@@ -46,21 +45,20 @@ from cluster.output.write_ahead import (
 )
 
 REWRITE_BYTES = 1 << 20
-"""A file of names or marks is begun anew when it has so many bytes, and four times what it has to say."""
+"""A names or marks file is rewritten when it exceeds this size plus four times its live data."""
 
 PORTION_BYTES = 64 << 20
-"""Of the rows that are sealed at once. A write-ahead file has a quarter of it, unless sealing could not keep up, or the
-configuration wants larger ones."""
+"""Maximum estimated size of the rows sealed at once. By default a write-ahead file is a quarter of this."""
 
 
 def no_room(error: OSError) -> bool:
-    """Tell whether a disk has refused for want of room, and may do again later."""
+    """Return whether an error means that the disk or the quota is full, so that a retry may succeed."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 @dataclass(slots=True)
 class _Closed:
-    """A write-ahead file to be sealed. next: one past its last row, if that is known without reading it."""
+    """A write-ahead file waiting to be sealed. `next` is the offset after its last known row."""
 
     path: str
     file: File | None
@@ -68,13 +66,15 @@ class _Closed:
 
 
 class SlotWriter:
-    """The writer of a slot. disk: of segments and manifests; local: of write-ahead files, often the same.
+    """Writes one exit point slot's output. `next` is the offset of the next appended row.
 
-    next: the offset of the next row that is appended.
+    Args:
+        disk: Stores the segments and manifests.
+        local: Stores the write-ahead files. Often the same as `disk`.
     """
 
     def __init__(self, disk: Disk, local: Disk, slot: int, claim: Claim, settings: TidySettings | None = None) -> None:
-        """Take over. Raises: FencedError, OutputError, OSError."""
+        """Take over the slot and recover its write-ahead files. Raises FencedError, OutputError or OSError."""
         self.slot = slot
         self._disk = disk
         self._local = local
@@ -89,16 +89,16 @@ class SlotWriter:
         old = read_wal(local, slot, self.log.manifest.next)
         for found in old:
             file = local.append(found.path)
-            file.sync()  # what is taken over is as good as what was promised
+            file.sync()  # recovered rows must be as durable as acknowledged ones
             file.close()
         self.next = max([self.log.manifest.next, *(file.next for file in old)])
         self.torn_bytes = sum(file.torn for file in old)
         self._names: dict[int, str] = {}
-        self._inherited: dict[int, str] = {}  # may be needed for rows that were taken over, and for no others
+        self._inherited: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
         for record in read_records(local, slot, "names"):
             if isinstance(record, Names):
                 self._inherited.update(record.names)
-        self._ended: deque[list[int]] = deque([[], []])  # forgotten after the seal after the next
+        self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are dropped two seals later
         self._marks = marks_in([], read_records(local, slot, "marks"))
         self._closed: deque[_Closed] = deque(_Closed(file.path, None, file.next) for file in old)
         self._taken = {file.path: file for file in old}
@@ -120,14 +120,15 @@ class SlotWriter:
         ]
         self.tidying = Tidying(self.log, settings or TidySettings())
 
-    # Appending ---------------------------------------------------------------------------------------------------
+    # Appending
 
     def append(self, batch: Sequence[Matched], released_us: int) -> int:
-        """Write the rows of all of them; on return they survive the process. Returns the number of the last of these
-        appends, which are counted from 1 on.
+        """Append records to the write-ahead file, and return the total number appended so far.
 
-        One write for all: each one lets go of the interpreter, and has to wait for it while something is being sealed.
-        Raises: OSError; with no_room() nothing of it is written.
+        Uses a single write, because each system call must reacquire the GIL from the sealing thread.
+
+        Raises:
+            OSError: The write failed. If the disk is full, nothing was appended.
         """
         with self._mutex:
             position, following = self._file.position, self.next
@@ -146,7 +147,9 @@ class SlotWriter:
             return self._appended
 
     def name_clients(self, names: list[tuple[int, str]], ended: list[int]) -> None:
-        """Write down the ids of these clients. On a full disk they are known only as long as this process lives."""
+        """Record the ids of new clients and the numbers of ended ones. If the disk is full, keep them only in
+        memory.
+        """
         with self._mutex:
             self._names.update(names)
             self._ended[-1] += ended
@@ -163,16 +166,16 @@ class SlotWriter:
 
     @property
     def open_bytes(self) -> int:
-        """What is in the present write-ahead file, its beginning aside."""
+        """The size of the current write-ahead file, excluding its header."""
         return self._file.position - self._begun
 
     @property
     def appended(self) -> int:
-        """Appends so far."""
+        """The number of records appended so far."""
         return self._appended
 
     def sync(self) -> int:
-        """Have all that was appended on disk; return the number of the last append that is. Raises OSError."""
+        """Flush all appended records to disk, and return how many are now durable. Raises OSError."""
         with self._syncing:
             return self._sync()
 
@@ -194,9 +197,10 @@ class SlotWriter:
         return appended
 
     def rotate(self) -> bool:
-        """Close the write-ahead file, if it has rows, and begin another; tell whether there is one to seal.
+        """Start a new write-ahead file if the current one has rows. Return whether any file is waiting to be sealed.
 
-        Raises: OSError; with no_room() the present file goes on.
+        Raises:
+            OSError: The new file could not be created. If the disk is full, the current file stays in use.
         """
         if self.open_bytes:
             file, path = self._create_wal()
@@ -213,7 +217,7 @@ class SlotWriter:
         return bool(self._closed)
 
     def _create_wal(self) -> tuple[File, str]:
-        """Make a file whose name is durable, and nothing in it."""
+        """Create an empty write-ahead file, and sync its directory entry."""
         self._number += 1
         path = f"{self._folder}/{file_name('wal', self.log.term, self._number)}"
         file = self._local.create(path)
@@ -221,16 +225,21 @@ class SlotWriter:
         return file, path
 
     def _begin_wal(self, file: File) -> int:
-        """Write the first record of a file; return the bytes that it takes."""
+        """Write a write-ahead file's header, and return its size."""
         file.write(encode_record(FileHead(self.slot, self.next)))
         return file.position
 
-    # Sealing -----------------------------------------------------------------------------------------------------
+    # Sealing
 
     def seal_all(self, breathe: Callable[[], None] = lambda: None) -> int:
-        """Make segments of all closed files, oldest first; return how many files. breathe: called every millisecond.
+        """Seal all closed write-ahead files, oldest first, and return their number.
 
-        Raises: OSError, with no_room() to be tried again; FencedError if another writer has taken over.
+        Args:
+            yield_gil: Called about every millisecond, to let other threads run.
+
+        Raises:
+            OSError: A disk operation failed. The call can be retried if the disk was full.
+            FencedError: Another writer has taken over.
         """
         sealed = 0
         while self._closed:
@@ -239,7 +248,7 @@ class SlotWriter:
             with self._mutex:
                 self._closed.popleft()
                 if closed.file in self._unsynced:
-                    self._unsynced.remove(closed.file)  # its rows are in segments, which are on disk
+                    self._unsynced.remove(closed.file)  # its rows are already durable in segments
                     closed.file.close()
             sealed += 1
         return sealed
@@ -269,7 +278,7 @@ class SlotWriter:
             self._local.rename(closed.path, kept)
         else:
             self._local.remove(closed.path)
-        # Before any later file goes: were this one to come back, they say which of its rows are void.
+        # Make this deletion durable first: if the file reappeared, later files would be needed to spot its stale rows.
         self._local.sync_folder(self._folder)
         self._taken.pop(closed.path, None)
         with self._mutex:
@@ -285,7 +294,7 @@ class SlotWriter:
         self._rewrite_names()
 
     def _lost(self, file: WalFile, stop: int) -> list[Lost]:
-        """Return the offsets that a damaged file should have held and does not."""
+        """Return the offset ranges that are missing from a corrupt write-ahead file."""
         kept = f"{self._folder}/damaged-{file.path.rpartition('/')[2]}"
         lost: list[Lost] = []
         expected = self.log.manifest.next
@@ -298,16 +307,16 @@ class SlotWriter:
         self.lost_rows += sum(one.last - one.first + 1 for one in lost)
         return lost
 
-    # Marks and names ---------------------------------------------------------------------------------------------
+    # Publisher watermarks and client ids
 
     def _save_marks(self, file: WalFile) -> None:
-        """Have the marks of a sealed file's rows on disk, as the file will be gone."""
+        """Persist the publisher watermarks of a sealed write-ahead file before the file is deleted."""
         fresh: dict[Key, None] = {}
         for rows in file.rows:
             self._marks.take(rows.matched)
             for run in rows.matched.runs:
                 fresh.pop((run.publisher, run.instance), None)
-                fresh[run.publisher, run.instance] = None  # who wrote last comes last
+                fresh[run.publisher, run.instance] = None  # keep the most recent publisher last
         while len(self._marks) > MARKS_REMEMBERED:
             self._marks.forget_oldest()
         position = self._marks_file.position
@@ -341,7 +350,7 @@ class SlotWriter:
             self._local.remove(path)
 
     def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
-        """Begin a file with this record, so that it is there as a whole or not at all."""
+        """Atomically create a names or marks file that starts with the record `first`."""
         self._number += 1
         name = file_name(kind, self.log.term, self._number)
         write_whole(self._local, self._folder, name, first)
@@ -349,7 +358,7 @@ class SlotWriter:
         return self._local.append(path), path
 
     def close(self) -> None:
-        """Let go of the files; what is not sealed waits for whoever takes over."""
+        """Close the files. Unsealed rows stay on disk for the next writer."""
         with self._mutex:
             if not self.open_bytes and not self._closed:
                 for path in (self._path, self._names_path, *self._obsolete):
@@ -360,11 +369,11 @@ class SlotWriter:
 
 
 def _portions(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
-    """Yield the records in portions that become a segment each, or one a day: so many are in memory as rows."""
+    """Split records into chunks that are sealed separately, to bound the memory for decoded rows."""
     portion: list[Rows] = []
     size = 0
     for one in rows:
-        # A subscription's number takes twice as much in a row as here, a client's name about four times its number.
+        # Once decoded, a subscription id takes twice its encoded size, and a client id about four times.
         own = sum(len(hits.payload) + 2 * len(hits.numbers) + 4 * len(hits.clients) for hits in one.matched.hits)
         if portion and size + own > PORTION_BYTES:
             yield portion
@@ -376,7 +385,7 @@ def _portions(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
 
 
 def _marks(marks: WrittenMarks, keys: Iterable[Key]) -> Marks:
-    """Return the record about these publishers, as far as they are remembered."""
+    """Build the watermark record for these publishers, skipping those that are no longer tracked."""
     known = [key for key in keys if key in marks.upto]
     unmatched = [(*key, marks.unmatched[key].pairs()) for key in known if key in marks.unmatched]
     return Marks([(*key, marks.upto[key]) for key in known], unmatched)

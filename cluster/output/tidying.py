@@ -1,15 +1,11 @@
-"""Merging small segments and removing old ones, without a reader noticing.
+"""Compaction and retention of segments. Rows and their offsets never change.
 
-A change of the manifest says what holds from now on; files that it lists no more stay for a grace period, for readers
-that have looked before. After it a reader that comes too late looks again, and finds the same rows in the merged
-segment. Rows are never changed; their offsets stay.
+    merge    adjacent small segments of one day, once there are 16 or their total is no longer small
+    split    an old segment whose decoded rows would take too much memory
+    expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes`
 
-    merged   neighbours of one day that are all small, when they are sixteen, or together no longer small
-    split    a segment whose rows take more memory than most readers have, as releases wrote that did not count it
-    expired  the oldest segments, while their last row is older than `age_s`, or all together have more than `bytes`
-
-A segment is small by its file, its rows, and what these take in memory: a text that repeats is in a file once. Rows
-pass from the old files to the new one a batch at a time. A segment that cannot be read is left as it is, and told.
+Replaced files stay for a grace period, for readers with an older manifest. A segment is small only if its file size,
+row count and decoded size all are. Rows are copied one batch at a time. Unreadable segments are skipped and reported.
 """
 
 from __future__ import annotations
@@ -30,19 +26,16 @@ from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
-"""Small segments that are merged even if they stay small: each row is then rewritten log16 times at most."""
+"""Number of small segments that are merged even if the result is small. Limits rewrites per row to log16(n)."""
 UNCOUNTED_ROWS = 16_384
-"""A segment of fewer rows is not too large for anybody, whatever it takes: they would have 64 KiB each for 1 GiB."""
+"""Segments with fewer rows are not measured: even at 64 KiB per row they decode to at most 1 GiB."""
 SPLIT_AT = 4
-"""A segment is split that takes so many times `memory_bytes`: what is merged takes twice as much at most."""
+"""A segment is split if its decoded size exceeds this multiple of `memory_bytes`. Merging produces at most 2."""
 
 
 @dataclass(frozen=True, slots=True)
 class TidySettings:
-    """As config.OutputSettings has them, without their prefixes.
-
-    memory_bytes, rows: segments are merged until their rows take so much memory, or are so many.
-    """
+    """Compaction and retention limits; see `config.OutputSettings`."""
 
     below_bytes: int = 8 << 20
     to_bytes: int = 64 << 20
@@ -50,11 +43,13 @@ class TidySettings:
     bytes: int | None = None
     grace_s: float = 60.0
     memory_bytes: int = 256 << 20
+    """Segments are merged until their decoded size reaches this."""
     rows: int = 1 << 20
+    """Segments are merged until their row count reaches this."""
 
 
 class _UnreadableError(Exception):
-    """A segment is damaged, or cannot be read on this machine."""
+    """A segment is corrupt, or too large to read on this machine."""
 
     def __init__(self, segment: Segment, reason: str) -> None:
         super().__init__(reason)
@@ -62,10 +57,7 @@ class _UnreadableError(Exception):
 
 
 class Tidying:
-    """The tidying of one slot's log, by its writer.
-
-    merged, expired: segments so far that were. left: path -> why it is left as it is, and not merged.
-    """
+    """Runs compaction and retention for one slot. `merged` and `expired` count the affected segments."""
 
     def __init__(self, log: SlotLog, settings: TidySettings) -> None:
         self._log = log
@@ -75,12 +67,13 @@ class Tidying:
         self.merged = 0
         self.expired = 0
         self.left: dict[str, str] = {}
+        """The reason why each skipped segment could not be merged, by path."""
 
     def step(self, now_s: float, *, everything: bool = False) -> bool:
-        """Do one merge or removal that is due; tell whether anything was done. now_s: seconds since 1970.
+        """Perform one due merge or expiry at Unix time `now_s`, and return whether there was one.
 
-        everything: merge whatever small neighbours there are.
-        Raises: OSError, FencedError of what is written; never for what is read.
+        With `everything`, any two adjacent small segments are merged. Read errors are recorded in `left`; write errors
+        raise OSError or FencedError.
         """
         self._unlink(now_s)
         if not self._swept:
@@ -90,7 +83,7 @@ class Tidying:
 
     @property
     def going(self) -> int:
-        """Files that will go when their grace is over."""
+        """The number of files waiting for their grace period to end before deletion."""
         return len(self._going)
 
     def _unlink(self, now_s: float) -> None:
@@ -101,7 +94,7 @@ class Tidying:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
     def _sweep(self, now_s: float) -> None:
-        """Have files removed that no manifest lists: an earlier writer crashed, or ended during their grace."""
+        """Schedule the deletion of this slot's unlisted segment files, which an earlier writer left behind."""
         known = self._log.manifest.segments
         mine = f"{self._log.slot:05d}-"
         for folder in self._log.disk.names(""):
@@ -132,7 +125,7 @@ class Tidying:
         return True
 
     def _count(self) -> bool:
-        """Measure what a segment's rows take in memory, where the manifest does not say it and they may be too many."""
+        """Measure the decoded size of one large segment that has no memory statistics in the manifest."""
         for one in self._log.manifest.segments.values():
             if not one.memory and one.rows >= UNCOUNTED_ROWS and one.path not in self.left:
                 break
@@ -162,7 +155,7 @@ class Tidying:
             if isinstance(error, _UnreadableError):
                 self.left[error.segment.path] = str(error)
             elif isinstance(error, pa.ArrowException | MemoryError):
-                # Of no single one of them: their rows were read, and cannot be written together.
+                # Writing the merged segment failed, so no single input is to blame.
                 self.left.update((one.path, _reason(error)) for one in group)
             else:
                 raise
@@ -177,19 +170,19 @@ class Tidying:
         self._log.commit(Change(why=why, first=manifest.first, next=manifest.next, added=added, removed=paths))
 
     def _tables(self, group: list[Segment]) -> Iterator[pa.Table]:
-        """Yield the rows of these segments. Raises _UnreadableError."""
+        """Yield the rows of these segments in batches. Raises _UnreadableError."""
         for one in group:
             try:
                 batches = read_batches(self._log.disk, one, None, None, ROW_GROUP)
                 while (batch := next(batches, None)) is not None:
                     table = pa.Table.from_batches([batch])
-                    del batch  # or it would be in memory until the next one is there too
+                    del batch  # free it before the next batch is decoded
                     yield table
             except (OutputError, OSError, MemoryError) as error:
                 raise _UnreadableError(one, _reason(error)) from error
 
     def _group(self, count: int) -> list[Segment]:
-        """Return the oldest neighbours of a day that are to be merged now, or one that is to be split; else none."""
+        """Return the next segments to merge, a single segment to split, or an empty list."""
         settings = self._settings
         by_day: dict[str, list[Segment]] = {}
         for each in sorted(self._log.manifest.segments.values(), key=lambda one: (one.first, one.path)):
@@ -216,7 +209,7 @@ class Tidying:
 
 
 class _Size(NamedTuple):
-    """Of a segment, or of several that are to become one."""
+    """The file size, decoded size and row count of one or more segments."""
 
     bytes: int
     memory: int
@@ -231,7 +224,7 @@ class _Size(NamedTuple):
 
 
 def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator[Iterator[pa.Table]]:
-    """Yield the tables in parts that each keep to both limits, or are one table. A part is to be taken to its end."""
+    """Split tables into runs within both limits, each with at least one table. Exhaust each run before the next."""
     ahead = next(tables, None)
 
     def part() -> Iterator[pa.Table]:
@@ -252,7 +245,7 @@ def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator
 
 
 def _reason(error: Exception) -> str:
-    """Return what is wrong, without the file, which is told with it."""
+    """Return an error's message without the file name, which the caller adds."""
     if isinstance(error, OutputError):
         return error.reason
     if isinstance(error, MemoryError):

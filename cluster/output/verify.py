@@ -1,9 +1,9 @@
-"""Everything that can be checked of a log, without changing anything: for `kittiwake output verify`, and tests.
+"""A read-only integrity check of the matched output, for `kittiwake output verify`.
 
-    problem   rows are lost, doubled, changed, or in a wrong order; or a file cannot be read
-    note      what a crash may leave and the next writer repairs: a torn end, files that no manifest lists
+    problem   rows are lost, duplicated, changed or out of order, or a file is unreadable
+    note      harmless crash debris that the next writer cleans up, such as a torn write or an unlisted file
 
-A log that is being written may show notes for a moment.
+A log that is being written may show temporary notes.
 """
 
 from __future__ import annotations
@@ -25,11 +25,13 @@ from cluster.output.write_ahead import read_wal
 
 
 class Finding(NamedTuple):
-    """problem: else it is a note. file: where, "" for the slot as a whole."""
+    """One result of the integrity check."""
 
     problem: bool
+    """True for a problem, False for a harmless note."""
     slot: int
     file: str
+    """The affected file, or empty if the finding concerns the whole slot."""
     what: str
 
     def __str__(self) -> str:
@@ -38,7 +40,7 @@ class Finding(NamedTuple):
 
 
 class Verified(NamedTuple):
-    """rows, segments: that were read and are as the manifests say."""
+    """The numbers of rows and segments that were read successfully, and all findings."""
 
     rows: int
     segments: int
@@ -46,12 +48,12 @@ class Verified(NamedTuple):
 
     @property
     def problems(self) -> list[Finding]:
-        """Those findings that are problems."""
+        """The findings that are problems, not just notes."""
         return [one for one in self.findings if one.problem]
 
 
 def verify(disk: Disk, local: Disk | None = None) -> Verified:
-    """Check a log. local: where its write-ahead files are, if not on the disk itself."""
+    """Check a log's integrity. `local` is the disk with the write-ahead files, by default `disk`."""
     findings: list[Finding] = []
     log = Log(disk)
     rows = segments = 0
@@ -80,7 +82,7 @@ def verify(disk: Disk, local: Disk | None = None) -> Verified:
                     offsets.take(table)
                     publications.take(table)
             except OffsetsGoneError:
-                continue  # retention was faster
+                continue  # deleted by retention during the check
             except OutputError as error:
                 findings.append(Finding(True, slot, error.file or segment.path, error.reason))
                 continue
@@ -95,7 +97,7 @@ def verify(disk: Disk, local: Disk | None = None) -> Verified:
 
 
 class _SegmentCheck:
-    """Whether a segment's rows, which come one table after the other, are what the manifest says."""
+    """Checks a segment's rows against its manifest entry, one table at a time."""
 
     def __init__(self, segment: Segment) -> None:
         self._segment = segment
@@ -134,7 +136,7 @@ class _SegmentCheck:
 
 
 class _Doubles:
-    """Numbers, and how many of them came again."""
+    """Counts duplicates in a stream of numbers, and tracks the smallest duplicate."""
 
     def __init__(self) -> None:
         self.numbers = NumberSet()
@@ -150,7 +152,7 @@ class _Doubles:
 
 
 class _Offsets:
-    """Those of a slot."""
+    """Finds duplicate and missing offsets in one slot."""
 
     def __init__(self) -> None:
         self._found = _Doubles()
@@ -176,7 +178,7 @@ class _Offsets:
 
 
 class _Publications:
-    """Their numbers, by the publisher's name and instance."""
+    """Finds duplicate sequence numbers per publisher instance, across all slots."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[str, int], _Doubles] = {}
@@ -193,7 +195,7 @@ class _Publications:
 
 
 def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray]]:
-    """Yield each publisher's instances with their sequences, in the order of the rows."""
+    """Yield each (publisher, instance) pair in the table with its sequence numbers in row order."""
     names = table.column("publisher").combine_chunks().dictionary_encode()
     instances = table.column("instance").combine_chunks().dictionary_encode()
     sequences = int64s(table.column("sequence"))

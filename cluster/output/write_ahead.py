@@ -1,17 +1,15 @@
-"""Write-ahead files: what exit points write as they release it, until it is in segments.
+"""The format and recovery of write-ahead files, which hold released rows until they are sealed into segments.
 
-    _kittiwake/slot-00003/wal-TERM-NUMBER       rows; a Begin, then Rows
-    _kittiwake/slot-00003/names-TERM-NUMBER     client ids, by the cluster's numbers of clients: Names
-    _kittiwake/slot-00003/marks-TERM-NUMBER     how far each publisher is written, of rows whose wal file is gone: Marks
+    _kittiwake/slot-00003/wal-TERM-NUMBER       a FileHead, then Rows records
+    _kittiwake/slot-00003/names-TERM-NUMBER     Names records: the client id of each client number
+    _kittiwake/slot-00003/marks-TERM-NUMBER     Marks records: publisher watermarks of rows that are already sealed
 
-A record is `MAGIC length crc body`: uint32 each, little-endian; the CRC-32 is of the length and the body, a msgpack
-array. A record whose bytes do not fit is either torn (the machine died before they were all on disk; nobody was
-promised anything) or damaged. Rows say up to where their file was on disk when they were written: what does not fit
-before the last such place was on disk once, and is damage; what comes behind the first misfit after it is given up.
+A record is `MAGIC length crc body`, with little-endian uint32 fields, a msgpack body, and a CRC-32 of length and body.
+Each Rows record stores how much of its file had been synced. An invalid record before that position is corruption. An
+invalid record after it is a torn write that was never acknowledged, and the rest of the file is discarded.
 
-Terms: each writer of a slot has one, one higher than the last. A writer's first file begins with the offset where it
-goes on; rows of earlier terms at or behind that offset are void: a writer that was taken for dead wrote them. Marks and
-names are kept in files of their own, which are begun anew when most of what they hold is out of date.
+Each writer of a slot has a higher term than its predecessor, and its first file states the offset at which it
+continues. Rows from earlier terms at or after that offset came from a superseded writer, and are discarded.
 """
 
 from __future__ import annotations
@@ -36,38 +34,40 @@ _HEAD = struct.Struct("<4sII")
 _NAME = re.compile(r"(wal|names|marks)-(\d{10})-(\d{10})")
 
 MARKS_REMEMBERED = 1_000_000
-"""Publishers of a slot whose marks are kept, those that wrote last; about 200 bytes each."""
+"""Maximum number of publishers per slot whose watermarks are kept (the most recent; about 200 bytes each)."""
 
 
 class FileHead(msgspec.Struct, frozen=True, array_like=True, tag="begin"):
-    """offset: of the first row in this file."""
+    """The header of a write-ahead file, with the offset of its first row."""
 
     slot: int
     offset: int
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
-    """matched.rows rows from `offset` on. synced: up to this byte the file was on disk when this was written."""
+    """A write-ahead record with the rows from `offset` on."""
 
     offset: int
     released_us: int
     synced: int
+    """Number of bytes of the file that had been synced when this record was written."""
     matched: Matched
 
 
 class Names(msgspec.Struct, frozen=True, array_like=True, tag="names"):
-    """Client ids; ended: clients that are no more."""
+    """A record that maps client numbers to client ids, and lists the clients that have ended."""
 
     names: list[tuple[int, str]]
     ended: list[int]
 
 
 class Marks(msgspec.Struct, frozen=True, array_like=True, tag="marks"):
-    """(publisher, instance, the last sequence that is written). unmatched: of some of these publishers, ranges of what
-    is at or below it and matched nothing, as far as it may come again."""
+    """A record of publisher watermarks, used to deduplicate publications that are sent again after a crash."""
 
     marks: list[tuple[str, int, int]]
+    """(publisher, instance, last written sequence number)."""
     unmatched: list[tuple[str, int, list[tuple[int, int]]]] = []
+    """Per publisher, sequence ranges up to the watermark that matched nothing and may be sent again."""
 
 
 Record = FileHead | Rows | Names | Marks
@@ -77,14 +77,14 @@ _decoder = msgspec.msgpack.Decoder(Record)
 
 
 def encode_record(record: Record) -> bytes:
-    """Return the record's bytes."""
+    """Encode a record with its header and checksum."""
     body = _encoder.encode(record)
     size = len(body)
     return _HEAD.pack(MAGIC, size, zlib.crc32(body, size)) + body
 
 
 class Place(NamedTuple):
-    """A record that is whole, and the bytes of the file that it takes."""
+    """A valid record and its byte range in the file."""
 
     begin: int
     end: int
@@ -93,16 +93,18 @@ class Place(NamedTuple):
 
 @dataclass(slots=True)
 class Scan:
-    """What a file holds. whole: its records, in order; damaged: (begin, end) of bytes that are no records and were on
-    disk once; torn: where the rest begins that is given up, None if there is none."""
+    """The result of scanning a write-ahead file."""
 
     whole: list[Place] = field(default_factory=list)
+    """The valid records, in order."""
     damaged: list[tuple[int, int]] = field(default_factory=list)
+    """Byte ranges that were synced but are now corrupt."""
     torn: int | None = None
+    """The position of the discarded torn tail, or None."""
 
 
 def scan(data: bytes, *, each_synced: bool = False) -> Scan:
-    """Return the records of a file, whatever its bytes are. each_synced: one is on disk before the next is written."""
+    """Extract the valid records from arbitrary bytes. `each_synced` means the writer synced after every record."""
     found = Scan()
     gaps: list[tuple[int, int]] = []
     position = 0
@@ -148,37 +150,37 @@ def _record_at(data: bytes, position: int) -> Place | None:
 
 
 def file_name(kind: str, term: int, number: int) -> str:
-    """Return the name of a writer's file: wal, names or marks."""
+    """Return the file name for a `kind` of file: wal, names or marks."""
     return f"{kind}-{term:010d}-{number:010d}"
 
 
 def file_named(name: str) -> tuple[str, int, int] | None:
-    """Return (kind, term, number) of such a name, None for another."""
+    """Parse (kind, term, number) from a file name, or return None if it is not a wal, names or marks file."""
     found = _NAME.fullmatch(name)
     return None if found is None else (found[1], int(found[2]), int(found[3]))
 
 
 @dataclass(slots=True)
 class WalFile:
-    """A wal file of a slot, as it counts. rows: those that do; first, next: their offsets, equal if there are none.
-
-    first is where the file begins even if damage has taken its first rows; void: rows of a writer that was taken for
-    dead; damaged: as in Scan; torn: bytes given up at its end. end: where what counts ends, in bytes.
-    """
+    """The recovered contents of one write-ahead file."""
 
     path: str
     first: int = 0
+    """The file's first offset, even if those rows are corrupt."""
     next: int = 0
+    """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
     void: int = 0
+    """Number of rows discarded because they came from a superseded writer or follow a torn write."""
     damaged: list[tuple[int, int]] = field(default_factory=list)
     torn: int = 0
+    """Number of bytes discarded at the end of the file."""
 
 
 def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
-    """Return the slot's wal files, in the order of their rows; those that vanish meanwhile are sealed, and left out.
+    """Recover a slot's write-ahead files in offset order, skipping files that are deleted meanwhile.
 
-    sealed: the offset up to before which rows are in segments.
+    `sealed` is the first offset that is not yet in a segment.
     """
     folder = slot_folder(slot)
     files: list[WalFile] = []
@@ -191,7 +193,7 @@ def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
             files.append(read_wal_file(disk, slot, path))
         except FileNotFoundError:
             continue
-    # What a later writer's beginning says ends the earlier ones.
+    # A later file's first offset invalidates the rows of earlier files from that offset on.
     stop: int | None = None
     for file in reversed(files):
         if stop is not None:
@@ -206,9 +208,9 @@ def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
 
 
 def _give_up(files: list[WalFile], sealed: int) -> None:
-    """Void what lies behind a torn end: a file is synced before any that follows it, so nothing there was promised.
+    """Discard the files after a torn write. Files are synced in order, so their rows were never acknowledged.
 
-    If a later file says that it was on disk, so was the end, and its rows are lost to damage: then they are a hole.
+    If a later file was synced, the gap is corruption instead, and the later rows are kept.
     """
     end: int | None = None
     for at, file in enumerate(files):
@@ -224,7 +226,11 @@ def _give_up(files: list[WalFile], sealed: int) -> None:
 
 
 def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
-    """Return one file, as if no later writer had begun. Raises FileNotFoundError; OutputError if it is another's."""
+    """Read one write-ahead file, without checking for later writers.
+
+    Raises:
+        OutputError: The file belongs to another slot or contains records of the wrong kind.
+    """
     file = WalFile(path, first=-1)
     data = disk.read(path)
     found = scan(data)
@@ -238,7 +244,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
                 file.first = file.next = offset
             case Rows():
                 if file.first < 0:
-                    file.first = record.offset  # its beginning is damaged
+                    file.first = record.offset  # the header is corrupt
                 file.rows.append(record)
                 file.next = record.offset + record.matched.rows
             case _:
@@ -247,7 +253,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
 
 
 def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
-    """Return what is in the newest file of names or marks of a slot and term; of names, those of all terms."""
+    """Return the records of a slot's newest marks file, or of its newest names file in each term."""
     folder = slot_folder(slot)
     for _ in range(5):
         named = [(parts[1:], name) for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
@@ -260,12 +266,12 @@ def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
                 for place in scan(disk.read(f"{folder}/{name}"), each_synced=True).whole
             ]
         except FileNotFoundError:
-            continue  # it was begun anew
+            continue  # the file was rewritten since the listing
     raise OutputError(f"files of {kind} vanish as fast as they are listed", file=folder)
 
 
 def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMarks:
-    """Return the marks of wal files that count, and of records of Marks; those that wrote last come last."""
+    """Compute the publisher watermarks from Marks records and write-ahead files, most recent publisher last."""
     marks = WrittenMarks()
     for record in records:
         if isinstance(record, Marks):
@@ -280,13 +286,13 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
 
 
 def read_marks(disk: Disk, segments: Disk | None = None) -> WrittenMarks:
-    """Return how far each publisher is written, in the logs of all slots. segments: the disk that has the manifests."""
+    """Read the publisher watermarks of all slots. `segments` is the disk with the manifests, by default `disk`."""
     marks = WrittenMarks()
     for name in disk.names(FOLDER):
         slot = slot_named(name)
         if slot is None:
             continue
-        # First: what is gone from here is in the others when it goes.
+        # Read the write-ahead files before the marks, because a file's marks are saved before it is deleted.
         files = read_wal(disk, slot, read_newest(segments or disk, slot).next)
         marks.merge(marks_in(files, read_records(disk, slot, "marks")))
     return marks
