@@ -1,8 +1,8 @@
-"""The columns that a read gives: those of the log and `date`, all or some, typed as Spark asks.
+"""The schema of the `kittiwake` data source: the log's columns plus `date`.
 
-Spark compares a source's batches with the schema it knows to the last nullability, so each batch is made to fit
-exactly. A schema given by the user (`.schema("offset bigint, numbers map<string,double>")`) chooses columns as the
-option `columns` does: Spark tells a source in Python of filters, not of the columns that a query uses.
+Spark requires batches to match its schema exactly, including nullability. A user-supplied schema (`.schema("offset
+bigint, numbers map<string,double>")`) selects columns like the `columns` option. Either is needed for column pruning,
+which Spark does not push down to Python sources.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from cluster.output.schema import SCHEMA
 from cluster.spark.pruning import DATE
 
 COLUMNS = SCHEMA.append(pa.field(DATE, pa.date32(), nullable=False))
-"""The log's columns, and the day that is the name of a segment's folder: as spark.read.parquet has them."""
+"""The log's columns plus the partition column `date`, as `spark.read.parquet` would return them."""
 
 
 def spark_schema(names: Sequence[str] | None = None) -> StructType:
-    """Return the schema for Spark of all columns, or of those named, in this order."""
+    """Return the Spark schema of the named columns in that order, or of all columns."""
     whole = from_arrow_schema(COLUMNS)
     if names is None:
         return whole
@@ -33,7 +33,7 @@ def spark_schema(names: Sequence[str] | None = None) -> StructType:
 
 
 def arrow_schema(wanted: StructType) -> pa.Schema:
-    """Return the Arrow schema of batches that Spark takes for its own. Raises SparkError for another column or type."""
+    """Convert a Spark schema to the exact Arrow schema. Raises SparkError for an unknown column or a wrong type."""
     own = from_arrow_schema(COLUMNS)
     fields = []
     for column in wanted.fields:

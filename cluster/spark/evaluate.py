@@ -1,13 +1,10 @@
-"""A filter over Arrow batches of matched output: the rows for which it is true, as the matcher would say.
+"""Evaluates a subscription filter on Arrow batches of matched output, with the same results as the matcher.
 
-The attributes of a row lie in four maps by type, and the null ones in a list. What a predicate comes to depends on the
-attribute's kind and value alone, so the oracle itself (`cluster.language.evaluate`) is asked once for each distinct
-thing: absent, null, true, false, each distinct string of the batch, each distinct place. Numbers alone are compared
-here, column by column and exactly: a float with an integer of the filter by way of the doubles on both sides of it, an
-integer (128-bit decimals in the file, of which 64 bits and the sign are used) with a float by way of its floor and
-ceiling.
+The reference evaluator (`cluster.language.evaluate`) is called once per distinct non-numeric value: absent, null, each
+boolean, each string and each location. Numbers are compared in vectorised form, and exactly: a float column against the
+doubles on either side of an integer bound, and an integer column against the floor and ceiling of a float bound.
 
-A result is two columns, true and false; a row that is in neither is unknown (Kleene).
+Results use three-valued (Kleene) logic: a row that is neither true nor false is unknown.
 """
 
 from __future__ import annotations
@@ -50,7 +47,7 @@ _MASK = 2**64 - 1
 
 
 class Kleene(NamedTuple):
-    """Which rows are true, and which are false."""
+    """A three-valued result per row, as masks of the true rows and the false rows."""
 
     true: Truth
     false: Truth
@@ -58,7 +55,7 @@ class Kleene(NamedTuple):
 
 @dataclass(slots=True)
 class _Attribute:
-    """One attribute in a batch: in which rows it is of each kind, ascending, and its values there."""
+    """One attribute in a batch: for each type, the ascending row indexes and their values."""
 
     floats: Rows
     float_values: npt.NDArray[np.float64]
@@ -76,7 +73,7 @@ class _Attribute:
 
 @dataclass(slots=True)
 class _Entries:
-    """A map or list column: the row and the code of the name of each entry, and where its values begin."""
+    """A flattened map or list column: each entry's row and dictionary-encoded name. Values start at `begin`."""
 
     rows: Rows
     codes: npt.NDArray[np.int64]
@@ -85,16 +82,13 @@ class _Entries:
     values: Any = None
 
     def of(self, name: str) -> npt.NDArray[np.int64]:
-        """Return the entries of this name, rows ascending."""
+        """Return the indexes of the entries with this attribute name, in row order."""
         code = self.names.get(name)
         return np.flatnonzero(self.codes == code) if code is not None else np.empty(0, np.int64)
 
 
 def true_rows(tree: Tree, batch: pa.RecordBatch) -> Truth:
-    """Return for each row whether the filter is true; equals `evaluate(tree, attributes_of(row)) is True`.
-
-    batch: has the COLUMNS of cluster.output.schema.SCHEMA, and any others.
-    """
+    """Return a mask of the rows for which the filter is true. The batch must contain COLUMNS."""
     return _Batch(batch).result(tree).true
 
 
@@ -162,14 +156,14 @@ class _Batch:
                     found.true[rows] = holds
                     found.false[rows] = ~holds
         else:
-            # Tests of kind and of strings do not look at a number's value.
+            # Type tests and string predicates have the same result for every number.
             any_number = evaluate(predicate, {name: 0})
             put(attribute.floats, any_number)
             put(attribute.integers, any_number)
         return found
 
     def _place(self, predicate: WithinBox | NearPoint) -> Kleene:
-        """Evaluate a box or a circle once for each distinct place; unknown where a coordinate is no number."""
+        """Evaluate a box or circle predicate once per distinct location. Non-numeric coordinates give unknown."""
         found = self._nothing()
         latitudes, longitudes = self._doubles(predicate.latitude), self._doubles(predicate.longitude)
         rows = np.flatnonzero(~(np.isnan(latitudes) | np.isnan(longitudes)))
@@ -180,7 +174,7 @@ class _Batch:
         return found
 
     def _doubles(self, name: str) -> npt.NDArray[np.float64]:
-        """Return the attribute's numbers as doubles, NaN where it is none: exact wherever it can be a coordinate."""
+        """Return an attribute as doubles, with NaN for rows where it is not a number. Exact for valid coordinates."""
         attribute = self.attribute(name)
         doubles = np.full(self.batch.num_rows, np.nan)
         doubles[attribute.floats] = attribute.float_values
@@ -189,7 +183,7 @@ class _Batch:
         return doubles
 
     def attribute(self, name: str) -> _Attribute:
-        """Return where an attribute is and what it is there."""
+        """Return an attribute's rows and values by type, cached per batch."""
         if name not in self.attributes:
             self.attributes[name] = self._attribute(name)
         return self.attributes[name]
@@ -227,7 +221,7 @@ class _Batch:
 
 
 def _entries_of(column: Any) -> _Entries:
-    # The children of a slice are whole; only its offsets say which part is its own.
+    # A sliced Arrow array keeps its full child arrays, so its offsets select the relevant part.
     begins = column.offsets.to_numpy()
     begin, end = int(begins[0]), int(begins[-1])
     is_map = pa.types.is_map(column.type)
@@ -261,10 +255,7 @@ def _is_number(value: Scalar) -> bool:
 
 
 def _parts(predicate: Comparison | Range | Membership) -> list[tuple[str, int | float]] | None:
-    """Return the comparisons with numbers that a predicate comes to, None if it speaks of other kinds.
-
-    A range is both of two, a membership any of its equalities.
-    """
+    """Reduce a predicate to (operator, number) comparisons, or return None if it has no numeric operands."""
     if isinstance(predicate, Comparison):
         pairs: list[tuple[str, Scalar]] = [(predicate.operator, predicate.value)]
     elif isinstance(predicate, Range):
@@ -282,7 +273,7 @@ def _join(predicate: Comparison | Range | Membership, results: list[Truth]) -> T
 
 
 def _floats_hold(predicate: Comparison | Range | Membership, values: npt.NDArray[np.float64]) -> Truth | None:
-    """Return where the predicate holds for floats; None: it is unknown for any number."""
+    """Evaluate a predicate on floats. Returns None if the result is unknown for all numbers."""
     parts = _parts(predicate)
     return None if parts is None else _join(predicate, [_float(values, *part) for part in parts])
 
@@ -302,7 +293,7 @@ def _float(values: npt.NDArray[np.float64], operator: str, bound: int | float) -
 
 
 def _doubles_around(bound: int | float) -> tuple[float, float]:
-    """Return the greatest double at most the bound, and the least that is at least it."""
+    """Return the bound rounded down and rounded up to a double."""
     nearest = float(bound)
     if nearest == bound:
         return nearest, nearest
@@ -314,7 +305,7 @@ def _doubles_around(bound: int | float) -> tuple[float, float]:
 def _integers_hold(
     predicate: Comparison | Range | Membership, negative: Truth, low: npt.NDArray[np.uint64]
 ) -> Truth | None:
-    """Return where the predicate holds for integers; None: it is unknown for any number."""
+    """Evaluate a predicate on integers. Returns None if the result is unknown for all numbers."""
     parts = _parts(predicate)
     return None if parts is None else _join(predicate, [_integer(negative, low, *part) for part in parts])
 
@@ -337,7 +328,7 @@ def _integer(negative: Truth, low: npt.NDArray[np.uint64], operator: str, bound:
 
 
 def _at_most(negative: Truth, low: npt.NDArray[np.uint64], bound: int) -> Truth:
-    """Return which integers are at most the bound. Among those of one sign, the low halves are in their order."""
+    """Return a mask of the integers <= `bound`. Integers of the same sign are ordered by their low 64 bits."""
     if bound >= _HIGHEST:
         return np.ones(len(low), np.bool_)
     if bound < _LOWEST:

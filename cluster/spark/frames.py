@@ -1,10 +1,9 @@
-"""Frames over the matched output, with what is to be read named in Python.
+"""Shortcuts for `spark.read.format("kittiwake")` and its options.
 
     read(spark, "out/", columns=["slot", "numbers"], filter="no2 > 40").groupBy("slot").count()
 
-The same as `spark.read.format("kittiwake")` with its options. Naming columns is worth it: Spark tells a source in
-Python which filters a query has, and not which columns it uses, so that where none are named a query over one column
-has all of them read, sent to the JVM and thrown away.
+Pass `columns` for speed: Spark does not push column pruning down to Python sources, so otherwise every column is read
+and sent to the JVM.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pyspark.sql import DataFrame, SparkSession
 
 
 def options(columns: Sequence[str] | None, filter: str | None) -> dict[str, str]:
-    """Return the data source's options for these columns (None: all) and rows (None: all)."""
+    """Return the data source options that select these columns and rows. None selects all."""
     chosen = {} if columns is None else {"columns": ",".join(columns)}
     return chosen if filter is None else {**chosen, "filter": filter}
 
@@ -28,7 +27,7 @@ def read(
     filter: str | None = None,
     more: Mapping[str, str] | None = None,
 ) -> DataFrame:
-    """Return what is committed. more: further options of the source."""
+    """Return a batch DataFrame of the committed rows. `more` holds additional data source options."""
     return spark.read.format("kittiwake").options(**(more or {}), **options(columns, filter)).load(path)
 
 
@@ -40,5 +39,5 @@ def follow(
     filter: str | None = None,
     more: Mapping[str, str] | None = None,
 ) -> DataFrame:
-    """Return what is committed and what will be, for a streaming query. more: further options of the source."""
+    """Return a streaming DataFrame of current and future rows. `more` holds additional data source options."""
     return spark.readStream.format("kittiwake").options(**(more or {}), **options(columns, filter)).load(path)

@@ -1,7 +1,6 @@
-"""How far a streaming query has read: the next offset of each slot, and what a micro-batch takes.
+"""The position of a streaming query, as the next offset per slot, and the choice of each micro-batch's range.
 
-A slot's offsets are dense from 0, and a slot that is not named has been read up to 0: so a slot that begins while a
-query runs (the cluster has grown) is read from its first row, whatever the query began with.
+A slot that is missing from a position is at offset 0, so a slot added by a scale-out is read from its first row.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ Offsets = dict[int, int]
 
 
 def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
-    """Return where a new query begins. A slot that is there and that JSON does not name begins at its earliest."""
+    """Return the starting offsets of a new query. Slots missing from explicit offsets start at their earliest row."""
     if chosen == "latest":
         return {slot: one.next for slot, one in there.items()}
     begin = {slot: one.first for slot, one in there.items()}
@@ -26,10 +25,10 @@ def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
 
 
 def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
-    """Return how far the next micro-batch reads: at most rows_max rows, shared by what each slot has waiting.
+    """Return the next micro-batch's end offsets, dividing `rows_max` among the slots in proportion to their backlog.
 
-    ends: the offset after the last of each slot that is there.
-    Raises: SparkError for a slot whose log ends before what was read of it: it is another log.
+    Raises:
+        SparkError: A slot's log (`ends`) ends before the query's position, so the checkpoint is from another log.
     """
     for slot, offset in start.items():
         if offset > ends.get(slot, 0):
@@ -51,10 +50,10 @@ def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
 
 
 def to_json(offsets: Offsets) -> dict[str, int]:
-    """Return offsets as Spark keeps them in a checkpoint."""
+    """Convert offsets to the JSON form stored in Spark's checkpoint."""
     return {str(slot): offset for slot, offset in sorted(offsets.items())}
 
 
 def from_json(offsets: Mapping[str, int]) -> Offsets:
-    """Return offsets from a checkpoint."""
+    """Convert offsets from the JSON form stored in Spark's checkpoint."""
     return {int(slot): offset for slot, offset in offsets.items()}

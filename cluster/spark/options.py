@@ -1,4 +1,4 @@
-"""What is written after `format("kittiwake")`: options, checked before anything is read."""
+"""Parses and validates the options of the `kittiwake` data source."""
 
 from __future__ import annotations
 
@@ -15,26 +15,23 @@ OPTIONS = ("path", "filter", "columns", "startingOffsets", "maxOffsetsPerTrigger
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of one read.
-
-    path:                    the log: a folder, or a URI of a pyarrow or fsspec file system.
-    filter:                  rows for which it is not true are left out; None for all.
-    columns:                 which, in this order; None for all.
-    starting_offsets:        where a new streaming query begins: `earliest`, `latest`, or the next offset by slot.
-    max_offsets_per_trigger: rows that one micro-batch takes at most, over all slots; None for all there are.
-    fail_on_data_loss:       whether rows that are gone end the query, or are passed over.
-    """
+    """The validated options of one Spark read."""
 
     path: str
+    """The log's folder, or a pyarrow or fsspec URI."""
     filter: Filter | None = None
+    """Only rows for which this filter is true are read."""
     columns: tuple[str, ...] | None = None
     starting_offsets: str | Offsets = "earliest"
+    """Where a new streaming query starts: `earliest`, `latest`, or the next offset per slot."""
     max_offsets_per_trigger: int | None = None
+    """Maximum rows per micro-batch over all slots, or None for no limit."""
     fail_on_data_loss: bool = True
+    """Whether deleted or corrupt rows fail the query instead of being skipped."""
 
 
 def read_options(given: Mapping[str, str]) -> Options:
-    """Return the options of a read; names in any case. Raises SparkError naming the option and what it takes."""
+    """Parse the data source's options, whose names are case-insensitive. Raises SparkError if one is invalid."""
     by_name = {name.lower(): value for name, value in given.items()}
     unknown = sorted(set(by_name) - {name.lower() for name in OPTIONS})
     if unknown:

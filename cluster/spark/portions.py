@@ -1,8 +1,7 @@
-"""What one Spark task reads (segments, or parts of them), and how that becomes batches.
+"""Divides segments into Spark input partitions, and reads a partition as Arrow batches.
 
-A portion names its segments as the manifest listed them when it was planned. Compaction may move their rows before the
-task runs; the log then finds the same rows, by slot, day and offsets, where they are now. Rows that retention has
-removed end the query, or are passed over where it said so.
+If compaction replaces a segment after planning, the task reads the same rows from the new file. Rows deleted by
+retention fail the query, unless failOnDataLoss is false.
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from cluster.spark.options import Options
 from cluster.spark.pruning import DATE
 
 BYTES_MIN, BYTES_MAX = 2 * 2**20, 16 * 2**20
-"""Bytes of segments for one task: two tasks a core where there is little, and never so much that one is long at it."""
+"""Bounds on the compressed size of the segments that one Spark task reads."""
 
 BATCH_ROWS = 16_384
-"""Rows in one batch on the socket to Spark."""
+"""Maximum rows per Arrow batch sent to Spark."""
 
 _log = logging.getLogger(__name__)
 
 
 class Piece(NamedTuple):
-    """Rows of a segment: offsets from `first` up to before `stop`, or all of them (None, None)."""
+    """The rows of a segment with offsets in [first, stop), or all its rows if both are None."""
 
     segment: Segment
     first: int | None = None
@@ -43,7 +42,7 @@ class Piece(NamedTuple):
 
 
 class Portion(InputPartition):
-    """What one task reads, in this order."""
+    """The segment ranges that one Spark task reads, in order."""
 
     def __init__(self, pieces: Sequence[Piece]) -> None:
         super().__init__(None)
@@ -51,7 +50,7 @@ class Portion(InputPartition):
 
 
 def portions(pieces: Sequence[Piece], cores: int) -> list[Portion]:
-    """Return pieces in portions for about two tasks a core, one slot each, in their order."""
+    """Group segment ranges into about two input partitions per core, keeping their order and never mixing slots."""
     total = sum(piece.segment.bytes for piece in pieces)
     bytes_max = max(BYTES_MIN, min(BYTES_MAX, total // (2 * cores)))
     found: list[Portion] = []
@@ -69,10 +68,14 @@ def portions(pieces: Sequence[Piece], cores: int) -> list[Portion]:
 def read_portion(
     portion: Portion, schema: pa.Schema, options: Options, filters: Sequence[Filter] = ()
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of a portion as batches of the schema, no empty ones.
+    """Yield an input partition's rows as non-empty batches with the given schema.
 
-    filters: exact ones of Spark (see pruning), which the rows have to pass as well as the options' filter.
-    Raises: SparkError if rows are gone; OutputError for a segment that is damaged.
+    Args:
+        filters: Pushed-down Spark filters (see `pruning`), applied in addition to the `filter` option.
+
+    Raises:
+        SparkError: Retention has deleted the rows.
+        OutputError: A segment is corrupt.
     """
     log = Log(open_disk(options.path))
     plain = [name for name in schema.names if name != DATE]
@@ -80,7 +83,7 @@ def read_portion(
     if options.filter is not None:
         needed += [name for name in evaluate.COLUMNS if name not in plain]
     if not needed:
-        needed = ["slot"]  # `date` alone: the rows are still to be counted
+        needed = ["slot"]  # a query for `date` alone still needs the row count
     pushed = pruning.expression(filters)
     for piece in portion.pieces:
         wanted = pushed
@@ -98,7 +101,7 @@ def read_portion(
 
 
 def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:
-    """Return the batch with the schema's columns, in its order and of its types."""
+    """Reorder and cast a batch's columns to the schema, adding the `date` column if requested."""
     columns: list[Any] = []
     for field in schema:
         if field.name == DATE:
@@ -111,7 +114,7 @@ def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:
 
 
 def gone(options: Options, error: OffsetsGoneError) -> None:
-    """End the query because of rows that are gone, unless it is to go on."""
+    """Raise SparkError for rows deleted by retention, or only log a warning if failOnDataLoss is false."""
     if options.fail_on_data_loss:
         raise SparkError(f"{error}; option failOnDataLoss=false reads on from there") from error
     _log.warning("%s: %s; reading on from there", options.path, error)

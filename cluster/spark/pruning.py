@@ -1,8 +1,7 @@
-"""Applies Spark's own filters: to whole segments, by what the manifest says of them, and to their rows.
+"""Pushes Spark's filters down to segments and rows.
 
-A filter on `date` is answered by the segment alone. One on slot, offset, epoch or time_accepted first leaves out whole
-segments, by their lowest and highest; then it goes, as one on any other plain column, to Parquet, which leaves out row
-groups and rows. What cannot be said exactly is handed back to Spark, which then applies it itself.
+Filters on date, slot, offset, epoch and time_accepted skip whole segments using the manifest's statistics. Filters on
+scalar columns are then applied by pyarrow. Filters that cannot be applied exactly are left to Spark.
 """
 
 from __future__ import annotations
@@ -41,13 +40,13 @@ _PLAIN: dict[str, type] = {
     "publisher": str,
     DATE: date,
 }
-"""The columns on which filters are taken, and what Spark gives to compare with. A decimal is left to Spark."""
+"""The columns that support filter pushdown, and the Python type of their operands."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def is_exact(filter: Filter) -> bool:
-    """Tell whether the functions below apply the filter, so that Spark need not."""
+    """Return whether this module can apply a Spark filter exactly, so that Spark need not apply it again."""
     inner = filter.child if isinstance(filter, Not) else filter
     if isinstance(inner, Not):
         return False
@@ -64,7 +63,7 @@ def is_exact(filter: Filter) -> bool:
 
 
 def _fits(column: str, value: object) -> bool:
-    # A datetime is a date to Python, and a bool an int.
+    # Compare exact types, because datetime is a subclass of date, and bool of int.
     if type(value) is not _PLAIN[column]:
         return False
     if isinstance(value, int):
@@ -73,7 +72,7 @@ def _fits(column: str, value: object) -> bool:
 
 
 def may_hold(filters: Sequence[Filter], segment: Segment) -> bool:
-    """Tell whether a segment may have rows for which all these exact filters hold."""
+    """Return whether a segment may contain rows that pass all the pushed-down filters."""
     return all(_may_hold(one, segment) for one in filters)
 
 
@@ -104,7 +103,7 @@ def _may_hold(filter: Filter, segment: Segment) -> bool:
 
 
 def _bounds(column: str, segment: Segment) -> tuple[Any, Any] | None:
-    """Return the lowest and highest of a column in a segment, None where the manifest does not say."""
+    """Return a column's minimum and maximum in a segment, or None if the manifest does not record them."""
     if column == "offset":
         return segment.first, segment.last
     if column == "slot":
@@ -125,7 +124,7 @@ def _comparable(value: Any) -> Any:
 
 
 def expression(filters: Sequence[Filter]) -> pc.Expression | None:
-    """Return what Parquet is to apply of exact filters, None for nothing. Those on `date` are the segment's."""
+    """Combine pushed-down filters into a pyarrow expression, or None. `may_hold` handles the filters on `date`."""
     found: pc.Expression | None = None
     for one in filters:
         inner: Any = one.child if isinstance(one, Not) else one
@@ -133,7 +132,7 @@ def expression(filters: Sequence[Filter]) -> pc.Expression | None:
             continue
         part = _expression(inner)
         if isinstance(one, Not):
-            # What is null is neither in SQL; Arrow says of it that it is in no list.
+            # In SQL, NULL NOT IN (...) is not true, whereas in Arrow it would be.
             part = ~part & pc.field(inner.attribute[0]).is_valid() if isinstance(inner, In) else ~part
         found = part if found is None else found & part
     return found

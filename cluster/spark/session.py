@@ -1,10 +1,12 @@
-"""A Spark in this process, set up for the matched output: one call on a fresh machine, nothing listening beyond it.
+"""Starts a local Spark session configured for the matched output.
 
-What differs from Spark's own defaults, and why: no web page (it would listen); driver, block manager and Python workers
-on loopback; 1 GiB of memory; the session's clock is UTC, as the matched output's is; twice as many shuffle partitions
-as cores (200 tasks for a few thousand rows are all overhead); errors alone are logged; Python workers are this very
-interpreter and find `cluster` where this process has found it; timestamps in Parquet files are of microseconds, with
-their zone, as the matched output's are (by default Spark writes them as INT96, nanoseconds of no zone).
+Differences from Spark's defaults:
+
+* the web UI is off, and all sockets listen on loopback only;
+* the driver has 1 GiB of memory, and only errors are logged;
+* the session timezone is UTC, and Parquet timestamps are microseconds instead of INT96, as in the matched output;
+* there are two shuffle partitions per core, because 200 tasks are pure overhead for small inputs;
+* Python workers use this interpreter and this copy of the `cluster` package.
 """
 
 from __future__ import annotations
@@ -33,19 +35,20 @@ SETTINGS_FOR_FEW = {
     "spark.sql.codegen.factoryMode": "NO_CODEGEN",
     "spark.sql.adaptive.enabled": "false",
 }
-"""For finished queries over fewer than FEW_ROWS rows: to compile them, by Spark and by the JVM's second compiler, takes
-longer than to run them as they are.
-"""
+"""Spark settings for batch queries below FEW_ROWS rows, where code generation takes longer than it saves."""
 
 
 def session(app: str, *, java: str | None = None, **conf: object) -> SparkSession:
-    """Return a local Spark session in which `spark.read.format("kittiwake")` is known.
+    """Return a local Spark session with the `kittiwake` data source registered. The caller must stop it.
 
-    java: which Java, see `find_java`; without effect if a session runs already in this process.
-    conf: Spark settings that go before the ones here, by full name: session("x", **{"spark.driver.memory": "4g"}).
-    A process has one session: where one runs, it is returned with the settings of `conf` that can still change.
-    The caller stops it.
-    Raises: SparkError if there is no Java; pyspark's errors for settings that it refuses.
+    If this process already has a session, it is returned with the modifiable settings of `conf` applied.
+
+    Args:
+        java: The Java runtime for a new session; see `find_java`.
+        conf: Spark settings that override the defaults, as in `session("x", **{"spark.driver.memory": "4g"})`.
+
+    Raises:
+        SparkError: No usable Java runtime was found.
     """
     given = {name: _text(value) for name, value in conf.items()}
     active = SparkSession.getActiveSession()
@@ -66,9 +69,9 @@ def session(app: str, *, java: str | None = None, **conf: object) -> SparkSessio
 
 
 def register(spark: SparkSession) -> SparkSession:
-    """Make `format("kittiwake")` known to a session that was made elsewhere, and return it.
+    """Register the `kittiwake` data source with an existing session, enable filter pushdown, and return the session.
 
-    Its Python workers must be able to import `cluster`. Also lets Spark hand filters to sources in Python.
+    The session's Python workers must be able to import `cluster`.
     """
     with _unwarned():
         spark.dataSource.register(MatchedOutput)
@@ -98,7 +101,7 @@ def _defaults() -> dict[str, str]:
 def _java_options(java: Java) -> list[str]:
     options = [f"-Dlog4j2.configurationFile={Path(__file__).with_name('log4j2.properties').as_uri()}"]
     if java.major >= 24:
-        # Netty and Arrow reach for memory in ways of which newer Javas warn on stderr.
+        # Suppress the warnings of newer Java versions about Netty's and Arrow's native memory access.
         options += ["--sun-misc-unsafe-memory-access=allow", "--enable-native-access=ALL-UNNAMED"]
     return options
 
@@ -121,7 +124,7 @@ def _python_path() -> str:
 
 @contextmanager
 def _unwarned() -> Iterator[None]:
-    """Silence what pyspark says of a pandas newer than it was tested with: nothing here goes through pandas."""
+    """Suppress pyspark's warning about an untested pandas version. This package does not use pandas."""
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", message="PySpark does not yet fully support pandas", category=FutureWarning)
         yield
@@ -129,7 +132,7 @@ def _unwarned() -> Iterator[None]:
 
 @contextmanager
 def _variables(values: Mapping[str, str]) -> Iterator[None]:
-    """Set environment variables for the processes started meanwhile."""
+    """Temporarily set environment variables, for child processes to inherit."""
     before = {name: os.environ.get(name) for name in values}
     os.environ.update(values)
     try:

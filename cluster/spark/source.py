@@ -1,18 +1,14 @@
-"""The data source `kittiwake`: the matched output of a cluster, in batch and in Structured Streaming.
+"""The Spark data source `kittiwake`, which reads the matched output in batch and in Structured Streaming.
 
     spark.read.format("kittiwake").option("filter", "no2 > 40").load("out/").where("date = '2017-06-01'")
     spark.readStream.format("kittiwake").option("maxOffsetsPerTrigger", 100_000).load("out/")
 
-The rows and columns are those of cluster.output.schema, and `date`. A batch read takes what is committed when it is
-planned; what a cluster that has ended has left in write-ahead files is sealed first (`cluster/output/adopting.py`). A
-streaming query keeps in its checkpoint the next offset of each slot, and a micro-batch is a range of offsets of each:
-which rows that is never changes, whatever compaction does to the files meanwhile, so that a query that is killed and
-started again repeats the batch that it had begun with the very same rows, and a sink that knows the batch's number
-(Spark's own file sink, a Delta table) has each row once.
+A batch query reads the rows committed at planning time, after sealing any write-ahead files of a stopped cluster. A
+micro-batch is a range of offsets per slot, whose rows compaction never changes. A restarted query therefore repeats the
+same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once.
 
-Options are in cluster.spark.options. What is gone by retention, or was lost to damage, ends the query, unless
-failOnDataLoss=false. Runs on the driver and in Spark's Python workers, by PySpark's data source API (Spark 4.2 and
-later, for limits per trigger).
+Rows lost to retention or corruption fail the query, unless failOnDataLoss is false. See `options.py` for all options.
+Requires Spark 4.2 or later.
 """
 
 from __future__ import annotations
@@ -46,33 +42,31 @@ _log = logging.getLogger(__name__)
 
 
 class MatchedOutput(DataSource):
-    """The matched output of a cluster; see the module."""
+    """The Spark data source for a cluster's matched output."""
 
     @classmethod
     def name(cls) -> str:
-        """Return the word for `format`."""
+        """Return the name to pass to `spark.read.format`."""
         return "kittiwake"
 
     @cached_property
     def checked(self) -> Options:
-        """The options, checked."""
+        """The parsed and validated data source options."""
         return read_options(self.options)
 
     def schema(self) -> StructType:
-        """Return the columns: all, or those of the option `columns`."""
+        """Return the schema of the columns selected by the `columns` option, by default all."""
         return spark_schema(self.checked.columns)
 
     def reader(self, schema: StructType) -> DataSourceReader:
-        """Return a reader for one batch query."""
         return BatchReader(self.checked, schema)
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:
-        """Return a reader for one streaming query."""
         return StreamReader(self.checked, schema)
 
 
 class BatchReader(DataSourceReader):
-    """Reads what is committed when the query is planned."""
+    """Reads the rows that are committed when the query is planned."""
 
     def __init__(self, options: Options, schema: StructType) -> None:
         self._options = options
@@ -80,12 +74,12 @@ class BatchReader(DataSourceReader):
         self._filters: list[Filter] = []
 
     def pushFilters(self, filters: list[Filter]) -> Iterable[Filter]:
-        """Take the filters that can be applied exactly; return the others, for Spark."""
+        """Accept the filters that can be applied exactly, and return the rest for Spark to apply."""
         self._filters = [one for one in filters if pruning.is_exact(one)]
         return [one for one in filters if not pruning.is_exact(one)]
 
     def partitions(self) -> Sequence[InputPartition]:
-        """Return one portion per few segments, without the segments that the filters rule out."""
+        """Group the segments that the filters do not rule out into input partitions."""
         log = open_sealed(self._options.path)
         for slot in log.slots():
             check_lost(self._options, log, slot, 0, log.slots()[slot].next)
@@ -93,13 +87,12 @@ class BatchReader(DataSourceReader):
         return portions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of a portion."""
-        if isinstance(partition, Portion):  # else Spark's own, which stands for no portion at all
+        if isinstance(partition, Portion):  # Spark passes a placeholder if there are no partitions
             yield from read_portion(partition, self._schema, self._options, self._filters)
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
-    """Follows a log. Offsets are {slot: the next offset to read}, slots as text."""
+    """Reads the matched output as a stream. Offsets map each slot, as a string, to its next offset."""
 
     def __init__(self, options: Options, schema: StructType) -> None:
         self._options = options
@@ -108,34 +101,34 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         self._target: offsets.Offsets | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        """Leave the log behind: workers open their own."""
+        """Exclude the open log from pickling, because workers open their own."""
         return {**self.__dict__, "_log": None}
 
     def initialOffset(self) -> dict[str, int]:
-        """Return where a query without a checkpoint begins."""
+        """Return the starting offsets of a query that has no checkpoint."""
         return offsets.to_json(offsets.starting(self._options.starting_offsets, self._looked().slots()))
 
     def getDefaultReadLimit(self) -> ReadLimit:
-        """Return what option maxOffsetsPerTrigger says."""
+        """Return the read limit set by the maxOffsetsPerTrigger option."""
         rows_max = self._options.max_offsets_per_trigger
         return ReadAllAvailable() if rows_max is None else ReadMaxRows(rows_max)
 
     def prepareForTriggerAvailableNow(self) -> None:
-        """Take what is committed now for the end."""
+        """Fix the end of this run at the currently committed offsets."""
         self._target = self._ends()
 
     def latestOffset(self, start: dict[str, int], limit: ReadLimit) -> dict[str, int]:
-        """Return how far the next micro-batch reads."""
+        """Return the end offsets of the next micro-batch."""
         begin = offsets.from_json(start)
         ends = self._ends()
         if self._target is not None:
-            # Slots that have begun since then are for the next run.
+            # Rows and slots added after the AvailableNow trigger started are left for the next run.
             ends = {
                 slot: max(min(end, self._target.get(slot, 0)), min(end, begin.get(slot, 0)))
                 for slot, end in ends.items()
             }
         if not self._options.fail_on_data_loss:
-            # Rows that are gone are passed over here, so that they do not count as waiting.
+            # Skip rows deleted by retention, so that they do not count towards the read limit.
             there = self._looked().slots()
             begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in there.items()} | {
                 slot: offset for slot, offset in begin.items() if slot not in there
@@ -144,11 +137,11 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return offsets.to_json(offsets.advance(begin, ends, rows_max))
 
     def reportLatestOffset(self) -> dict[str, int]:
-        """Return the end of the log, for the query's progress."""
+        """Return the log's end offsets, for Spark's progress reports."""
         return offsets.to_json(self._ends())
 
     def partitions(self, start: dict[str, int], end: dict[str, int]) -> Sequence[InputPartition]:
-        """Return portions of the rows from `start` up to before `end`."""
+        """Return the input partitions for the offsets from `start` up to but excluding `end`."""
         log = self._looked()
         begin = offsets.from_json(start)
         pieces: list[Piece] = []
@@ -171,18 +164,17 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return portions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of a portion."""
         assert isinstance(partition, Portion)
         yield from read_portion(partition, self._schema, self._options)
 
     def commit(self, end: dict[str, int]) -> None:
-        """Do nothing: retention goes by age and size and waits for no reader."""
+        """Do nothing, because retention does not wait for readers."""
 
     def _ends(self) -> offsets.Offsets:
         return {slot: one.next for slot, one in self._looked().slots().items()}
 
     def _looked(self) -> Log:
-        """Return the log with what is committed now."""
+        """Return the log, refreshed to its latest committed state."""
         if self._log is None:
             self._log = open_sealed(self._options.path)
         else:
@@ -191,14 +183,14 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
 
 def open_sealed(path: str) -> Log:
-    """Return the log, with all that a cluster has written that runs no more. Raises OutputError."""
+    """Open the log, first sealing any write-ahead files of a stopped cluster. Raises OutputError."""
     for slot, reason in seal_ended_at(path).failed.items():
         _log.warning("%s: slot %d: rows that wait to be sealed are not read: %s", path, slot, reason)
     return open_log(path)
 
 
 def check_lost(options: Options, log: Log, slot: int, first: int, stop: int) -> None:
-    """End the query if damage has taken rows of these offsets, unless it is to go on."""
+    """Raise SparkError if offsets in [first, stop) were lost to corruption, unless failOnDataLoss is false."""
     for one in log.lost(slot):
         if one.first < stop and one.last >= first and options.fail_on_data_loss:
             raise SparkError(

@@ -1,11 +1,13 @@
-"""The analytics on the matched output, one file a job.
+"""The jobs of `kittiwake analyse`: store, series, exceedances, topk, interest, delay and report.
 
-A job's module has pure functions from DataFrames to DataFrames, and two thin ones that name what is to be kept:
-`batch(log, options)` gives finished tables, `follow(log, options)` streams that keep such tables up to date. COLUMNS
-are those of the log that either uses: Spark does not tell the data source.
-`running.py` reads, writes, and shows progress; `tables.py` says how a table lies on disk; `closing.py` when a stream's
-windows are over.
+A job module has pure DataFrame transformations and two entry points: `batch(log, options)` returns complete tables, and
+`follow(log, options)` returns streams that update them. COLUMNS lists the log columns that the job reads.
 
-    log (cluster.output.schema) -> readings.py -> store, series, exceedances, topk, report
-                                -> interest, delay, report
+    running   runs a job and reports progress
+    options   the jobs' options
+    tables    stores result tables
+    readings  extracts sensor readings from the log
+    averages  hourly, daily and yearly means
+    closing   watermarks for streaming windows
+    facts, charts, svg, page    the data, charts and HTML of the report
 """

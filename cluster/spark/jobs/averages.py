@@ -1,13 +1,11 @@
-"""The means that limit values speak of, from hourly means.
+"""Computes the averages that air quality limits refer to, from hourly means.
 
-Hours are those of UTC that hold a reading. A running mean of eight hours is taken at each hour, also one without a
-reading, and needs values for `coverage.eight_hours` of its eight. The day's highest belongs to the day on which its
-eight hours end, and needs running means for `coverage.eight_hours` of the day's hours, as Directive 2008/50/EC, annex
-XI, has it (75 % of each, 18 of 24). Days and years are those of the time zone; a day on which its clocks change has 23
-hours or 25.
+Hours are UTC hours with at least one reading. Days and years are local, so a day may have 23 or 25 hours. An eight-hour
+running mean is computed for every hour, and belongs to the day on which it ends. Following Directive 2008/50/EC, annex
+XI, both the running mean and its daily maximum need the coverage `coverage.eight_hours` (75 %).
 
-Periods have the columns averaging, station, quantity, start (UTC), hours (how long it is), ordinal (counts the periods
-of this kind, so that what follows on another has the next number), day, year (local), mean, coverage, complete.
+A period has the columns averaging, station, quantity, start (UTC), hours (its length), ordinal (consecutive for
+adjacent periods), day, year, mean, coverage and complete.
 """
 
 from __future__ import annotations
@@ -17,13 +15,13 @@ from pyspark.sql import functions as F
 
 from cluster.readings.limits import Averaging, Coverage
 
-HOURS_A_DAY = 24  # but for those on which the clocks change
+HOURS_A_DAY = 24  # except on daylight saving changes
 HOUR_S = 3_600
 PLACE = ("station", "quantity")
 
 
 def hours_of(day: Column, timezone: str) -> Column:
-    """Return how many hours a date has in a time zone."""
+    """Return the length of a local day in hours."""
 
     def midnight_s(date: Column) -> Column:
         return F.unix_seconds(F.to_utc_timestamp(date.cast("timestamp"), timezone))
@@ -32,13 +30,13 @@ def hours_of(day: Column, timezone: str) -> Column:
 
 
 def hourly_means(found: DataFrame) -> DataFrame:
-    """Return station, quantity, start, mean for each hour with a reading; streaming or not."""
+    """Return station, quantity, start and mean for each hour with a reading. Works on streams too."""
     hours = found.groupBy(*PLACE, F.window("moment", "1 hour").alias("hour")).agg(F.avg("value").alias("mean"))
     return hours.select(*PLACE, F.col("hour.start").alias("start"), "mean")
 
 
 def hour_periods(hours: DataFrame, timezone: str) -> DataFrame:
-    """Return each hour as a period; streaming or not."""
+    """Convert hourly means to the period columns. Works on streams too."""
     local = F.from_utc_timestamp("start", timezone)
     return hours.select(
         F.lit("hour").alias("averaging"),
@@ -55,7 +53,7 @@ def hour_periods(hours: DataFrame, timezone: str) -> DataFrame:
 
 
 def eight_hour_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return for each day with enough of them its highest running mean of eight hours."""
+    """Return each day's highest eight-hour running mean, with its coverage."""
     spans = hours.groupBy(*PLACE).agg(F.min("start").alias("first"), F.max("start").alias("last"))
     every = spans.select(*PLACE, F.explode(F.sequence("first", "last", F.expr("INTERVAL 1 HOUR"))).alias("start"))
     dense = every.join(hours, [*PLACE, "start"], "left")
@@ -77,7 +75,7 @@ def eight_hour_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> D
 
 
 def day_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the mean of each day, of the hours that have one."""
+    """Return the daily means of the hourly means, with their coverage."""
     day = F.to_date(F.from_utc_timestamp("start", timezone)).alias("day")
     days = hours.groupBy(*PLACE, day).agg(F.avg("mean").alias("mean"), F.count("mean").alias("values"))
     start = F.to_utc_timestamp(F.col("day").cast("timestamp"), timezone)
@@ -86,7 +84,7 @@ def day_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFram
 
 
 def year_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the mean of each year, of the hours that have one; incomplete ones as well, and marked as such."""
+    """Return the yearly means of the hourly means. Years with too little coverage are marked incomplete."""
     year = F.year(F.from_utc_timestamp("start", timezone)).alias("year")
     years = hours.groupBy(*PLACE, year).agg(F.avg("mean").alias("mean"), F.count("mean").alias("values"))
     day = F.make_date("year", F.lit(1), F.lit(1))
@@ -98,7 +96,7 @@ def year_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFra
 
 
 def periods(hours: DataFrame, averagings: set[Averaging], timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the periods of these averagings; there is at least one."""
+    """Return the union of the periods of the given averaging types, which must not be empty."""
     frames = []
     if "hour" in averagings:
         frames.append(hour_periods(hours, timezone))

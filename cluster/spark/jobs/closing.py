@@ -1,12 +1,11 @@
-"""When the windows of a stream close, so that its state stays small, although the clocks of some stations are wrong.
+"""Streaming watermarks that tolerate stations with wrong clocks.
 
-Spark closes windows behind the latest time that it has seen. One station whose clock is months ahead would close them
-for all others, and their readings would be left out as late. So the stations are divided into GROUPS by their names,
-and windows close behind the latest time of the group that is furthest behind; a reading whose time cannot be believed
-moves none. A group without a station would keep all windows open: for it the others' times count, FAR_DAYS earlier.
+With a single watermark, one station whose clock is months ahead would close the windows of all others. So stations are
+hashed into GROUPS, each with its own watermark, and Spark uses the lowest. Implausible timestamps advance no watermark.
+Each reading also advances the other groups' watermarks to FAR_DAYS earlier, so an empty group cannot keep windows open
+forever.
 
-In Spark each group has a watermark of its own, of which the lowest is in force. The windows are over another column,
-which is marked as if it had one.
+The window column has no watermark of its own, but carries Spark's watermark metadata.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ from cluster.spark.jobs.options import JobOptions
 GROUPS: Final = 4
 FAR_DAYS: Final = 400
 WATERMARK: Final = "spark.watermarkDelayMs"
-"""In a column's metadata: it has a watermark."""
+"""The metadata key by which Spark marks a column as watermarked."""
 
 
 def closing(found: DataFrame, time: str, options: JobOptions) -> DataFrame:
-    """Return readings of a stream (readings.followed), for windows over the column `time`."""
-    # Else Spark refuses a second watermark, which it does for the sake of several aggregates in a row.
+    """Add the watermarks to a stream from `readings.followed`, for windows over the column `time`."""
+    # With multiple stateful operators allowed, Spark would reject more than one watermark.
     found.sparkSession.conf.set("spark.sql.streaming.statefulOperator.allowMultiple", "false")
-    delay_s = options.watermark_s + options.columns.ahead_s  # the latest reading may be that much ahead
+    delay_s = options.watermark_s + options.columns.ahead_s  # timestamps may be up to `ahead_s` in the future
     group = F.pmod(F.hash("station"), F.lit(GROUPS))
     earlier = F.col(time) - F.make_dt_interval(days=F.lit(FAR_DAYS))
     for number in range(GROUPS):

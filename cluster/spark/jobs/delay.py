@@ -1,13 +1,10 @@
-"""`delay`: from accepted to released, per minute, slot and epoch, and before, during and after each transition.
+"""The `delay` job: latency from acceptance to release, per minute, slot and epoch, and around each transition.
 
-Both times are the cluster's own, of a connection point and of an exit point: on one machine of one clock; over several
-machines a delay contains the difference of theirs.
+The timestamps come from a connection point and an exit point, so across machines the latency includes their clock skew.
 
-A transition is one or more view changes close upon each other. The log shows a view change as a new epoch, from the
-first release in it to the last release in an older one, by any slot. `during` is that span and AROUND_S on both sides;
-`before` and `after` are the margin next to it. With a list of the cluster's operations (`kittiwake
-transitions --json`) the epochs of one operation are one transition, under its name; without it, view changes with less
-than the margin between them are one.
+A view change spans from the first release in the new epoch to the last release in an older one. The phase `during` adds
+AROUND_S on both sides, and `before` and `after` are the adjacent margins. View changes are grouped into transitions by
+the output of `kittiwake transitions --json` if given, and otherwise when they are less than the margin apart.
 """
 
 from __future__ import annotations
@@ -39,7 +36,7 @@ SPAN_COLUMNS = (
 
 
 class EpochSeen(msgspec.Struct, frozen=True):
-    """An epoch in the log: when its first and its last publication were released."""
+    """The times of the first and last release in an epoch."""
 
     epoch: int
     first: datetime
@@ -48,7 +45,7 @@ class EpochSeen(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ViewChanges:
-    """A run of view changes; start and end are those of the log, without what is around."""
+    """A transition: one or more consecutive view changes. `start` and `end` exclude the margins."""
 
     number: int
     label: str
@@ -59,12 +56,12 @@ class ViewChanges:
 
 
 def delay_ms() -> Column:
-    """Return a row's delay in milliseconds, of microseconds."""
+    """Return a column with the latency from acceptance to release, in milliseconds."""
     return (F.unix_micros("time_released") - F.unix_micros("time_accepted")) / 1000
 
 
 def by(log: DataFrame, *keys: Column | str) -> DataFrame:
-    """Return publications, p50_ms, p95_ms, p99_ms, max_ms of the delay for each value of the keys."""
+    """Group by the keys, and return the columns publications, p50_ms, p95_ms, p99_ms and max_ms."""
     shares = F.percentile("delay_ms", F.array(F.lit(0.5), F.lit(0.95), F.lit(0.99)))
     grouped = log.withColumn("delay_ms", delay_ms()).groupBy(*keys)
     frame = grouped.agg(
@@ -76,7 +73,7 @@ def by(log: DataFrame, *keys: Column | str) -> DataFrame:
 
 
 def minutes(log: DataFrame) -> DataFrame:
-    """Return the delay by minute of release, slot and epoch; streaming or not."""
+    """Return latency percentiles by minute of release, slot and epoch. Works on streams too."""
     frame = by(log, F.window("time_released", "1 minute").alias("span"), "slot", "epoch")
     return frame.select(F.col("span.start").alias("minute"), *(name for name in frame.columns if name != "span"))
 
@@ -90,16 +87,16 @@ def epochs_seen(log: DataFrame) -> list[EpochSeen]:
 
 
 def from_us(micros: int) -> datetime:
-    """Return a time in microseconds since 1970 as UTC's, without a zone, as Spark in UTC takes and gives it."""
+    """Convert Unix microseconds to a naive UTC datetime, as a Spark session in UTC uses."""
     return datetime(1970, 1, 1) + timedelta(microseconds=micros)
 
 
 def transitions(
     seen: Sequence[EpochSeen], margin_s: float, operations: Sequence[tuple[str, Sequence[int]]] | None = None
 ) -> list[ViewChanges]:
-    """Return the transitions that the epochs in a log show, in order.
+    """Group the log's view changes into transitions, in order.
 
-    operations: what the cluster told: a name, and the epochs that it led to; epochs without one are grouped by time.
+    `operations` lists each scaling operation's name and epochs. Epochs that are not listed are grouped by time.
     """
     names = {epoch: place for place, (_, epochs) in enumerate(operations or ()) for epoch in epochs}
     found: list[ViewChanges] = []
@@ -132,7 +129,7 @@ def transitions(
 
 
 def phases(changes: Sequence[ViewChanges], margin_s: float) -> list[tuple[int, str, int, int, str, datetime, datetime]]:
-    """Return the three spans of each transition, as rows of SPAN_COLUMNS; the end is not part of a span."""
+    """Return each transition's before, during and after spans as rows of SPAN_COLUMNS. Ends are exclusive."""
     margin, around = timedelta(seconds=margin_s), timedelta(seconds=AROUND_S)
     rows = []
     for one in changes:
@@ -143,10 +140,7 @@ def phases(changes: Sequence[ViewChanges], margin_s: float) -> list[tuple[int, s
 
 
 def around_transitions(log: DataFrame, options: JobOptions) -> DataFrame:
-    """Return the delay in each phase of each transition: SPAN_COLUMNS, publications, p50_ms to max_ms.
-
-    A phase in which nothing was released has 0 publications and no figures.
-    """
+    """Return the latency percentiles of each phase of each transition. They are null for an empty phase."""
     spans = phases(transitions(epochs_seen(log), options.margin_s, options.operations), options.margin_s)
     frame = log.sparkSession.createDataFrame(spans, SPAN_COLUMNS)
     keys = ["number", "phase"]
@@ -159,7 +153,7 @@ def around_transitions(log: DataFrame, options: JobOptions) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the four tables."""
+    """Return the latency tables by minute, slot, epoch and transition."""
     log = log.select(*COLUMNS).cache()
     return [
         FinishedTable(MINUTES, minutes(log)),
@@ -170,6 +164,6 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return a stream that keeps the minutes; epochs and transitions want a finished log."""
-    present = not_ahead(log, "time_released", options.columns.ahead_s)  # else a clock that was ahead closes all windows
+    """Return a stream that updates the per-minute table. The other tables need a batch run."""
+    present = not_ahead(log, "time_released", options.columns.ahead_s)  # a future timestamp would close all windows
     return [Stream(MINUTES, minutes(present.withWatermark("time_released", f"{options.watermark_s} seconds")))]

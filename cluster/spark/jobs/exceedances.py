@@ -1,15 +1,13 @@
-"""`exceedances`: readings against limit values: which limit, at which station, when, for how long, how often a year.
+"""The `exceedances` job: compares averaged readings with air quality limits.
 
-    exceedances   a row for each mean above a limit
-    episodes      those that follow on each other without a break, as one: first to last, how long, how high
-    compliance    a row for each limit, station and year: exceedances, how many are allowed, whether it is kept
+    exceedances   one row per mean above a limit
+    episodes      consecutive exceedances merged into one row, with duration and peak
+    compliance    one row per limit, station and year: actual and allowed exceedances
 
-A mean of too few hours (limits.Coverage) is left out. Only a year's has a row in `compliance`: it is marked as not
-complete, has the mean so far as its peak, and never counts as an exceedance.
-For a limit that asks for several hours in a row, an exceedance is an episode of at least so many, and the hours of
-shorter ones do not count.
+Means with too little coverage (`limits.Coverage`) are omitted. An incomplete yearly mean still appears in `compliance`,
+but never counts as an exceedance. If a limit requires several consecutive hours, only episodes of that length count.
 
-A stream keeps the exceedances of hourly limits up to date; episodes, days and years want a finished log.
+Streaming updates only the exceedances of hourly limits. Everything else needs a batch run.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ LIMIT_COLUMNS = (
 
 
 def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
-    """Return the limits as rows: limit (the name), set, quantity, averaging, value, unit, allowed, consecutive."""
+    """Return the limit values as a DataFrame with LIMIT_COLUMNS."""
     rows = [
         (
             each.name,
@@ -59,7 +57,7 @@ def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
 
 
 def judged(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
-    """Return every period that a limit speaks of, next to that limit: `above` it or not."""
+    """Join each averaging period with the limits that apply to it, adding the boolean column `above`."""
     wanted: set[Averaging] = {limit.averaging for limit in limits.limits}
     spoken_of = sorted({limit.quantity for limit in limits.limits})
     hours = hourly_means(found.where(F.col("quantity").isin(spoken_of))).cache()
@@ -71,10 +69,9 @@ def judged(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
 
 
 def episodes(periods_judged: DataFrame) -> DataFrame:
-    """Return the runs of periods above a limit without a break between them, long enough for that limit.
+    """Return the runs of consecutive periods above a limit that reach the limit's minimum length.
 
-    Columns: limit, set, quantity, averaging, station, year, start, last (start of the last period), periods, hours
-    (from start to end; for eight_hours those of the days), peak, mean, value, unit.
+    `last` is the start of a run's last period, and `hours` its duration (whole days for eight-hour means).
     """
     above = periods_judged.where("above")
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
@@ -96,7 +93,7 @@ def episodes(periods_judged: DataFrame) -> DataFrame:
 
 
 def exceedances(periods_judged: DataFrame) -> DataFrame:
-    """Return the periods above a limit, as the module says of limits that ask for several in a row."""
+    """Return the periods above a limit, omitting runs shorter than the limit's `consecutive` count."""
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     island = Window.partitionBy("limit", "station", "island")
     above = periods_judged.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))
@@ -105,10 +102,9 @@ def exceedances(periods_judged: DataFrame) -> DataFrame:
 
 
 def compliance(periods_judged: DataFrame, runs: DataFrame) -> DataFrame:
-    """Return for each limit, station and year with a period: how often and how long above, and whether that is kept.
+    """Return, per limit, station and year, the number and duration of exceedances and whether the limit was met.
 
-    Columns: limit, set, quantity, averaging, station, year, periods, coverage (of the year by periods; for a year's
-    mean by hours), exceedances, allowed, hours_above, peak, value, unit, kept, complete.
+    `coverage` is the fraction of the year's periods with data, or of its hours for a yearly mean.
     """
     counted = periods_judged.groupBy("limit", "station", "year").agg(
         *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "value", "unit")),
@@ -145,7 +141,7 @@ def compliance(periods_judged: DataFrame, runs: DataFrame) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the three tables."""
+    """Return the exceedance, episode and compliance tables."""
     limits = _given(options)
     judged_periods = judged(readings(log, options.columns), limits, options.columns.timezone).cache()
     runs = episodes(judged_periods)
@@ -157,9 +153,9 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return a stream that keeps the exceedances of hourly limits that ask for one hour at a time.
+    """Return a stream that updates the exceedances of single-hour limits.
 
-    An hour whose mean falls to the limit or below it, as a late reading comes, is taken out again.
+    An exceedance is deleted again if a late reading lowers the hour's mean to the limit or below.
     """
     limits = _given(options)
     hourly = Limits(limits=tuple(each for each in limits.limits if each.averaging == "hour" and each.consecutive == 1))

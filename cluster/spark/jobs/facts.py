@@ -1,4 +1,4 @@
-"""What the report shows, as plain data: gathered from the log by Spark, small whatever the log's size."""
+"""Aggregates the log with Spark into the small, plain data that the HTML report shows."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BUCKETS_MAX = 240
 
 
 class Station(msgspec.Struct, frozen=True):
-    """A place with readings; lat and lon are None if none had them."""
+    """A measuring station. `lat` and `lon` are None if no reading had coordinates."""
 
     name: str
     lat: float | None
@@ -33,7 +33,7 @@ class Station(msgspec.Struct, frozen=True):
 
 
 class Compliance(msgspec.Struct, frozen=True):
-    """One limit at one station in one year, as in exceedances.compliance."""
+    """A station's compliance with one limit in one year; see `exceedances.compliance`."""
 
     limit: str
     set: str
@@ -52,7 +52,7 @@ class Compliance(msgspec.Struct, frozen=True):
 
 
 class Episode(msgspec.Struct, frozen=True):
-    """A time above a limit without a break; start in UTC."""
+    """A continuous period above a limit value. `start` is in UTC."""
 
     limit: str
     station: str
@@ -63,7 +63,7 @@ class Episode(msgspec.Struct, frozen=True):
 
 
 class Day(msgspec.Struct, frozen=True):
-    """A quantity's daily means over the stations."""
+    """The mean, minimum and maximum of all stations' daily means of one quantity."""
 
     day: date
     mean: float
@@ -72,7 +72,7 @@ class Day(msgspec.Struct, frozen=True):
 
 
 class High(msgspec.Struct, frozen=True):
-    """One of the highest readings; time in the time zone."""
+    """One of a quantity's highest readings. `time` is local."""
 
     rank: int
     value: float
@@ -81,7 +81,7 @@ class High(msgspec.Struct, frozen=True):
 
 
 class Delay(msgspec.Struct, frozen=True):
-    """The delay in a span of time, in milliseconds."""
+    """Latency percentiles of one time bucket, in milliseconds."""
 
     start: datetime
     publications: int
@@ -92,7 +92,7 @@ class Delay(msgspec.Struct, frozen=True):
 
 
 class Phase(msgspec.Struct, frozen=True):
-    """One phase of a transition; without publications the figures are None."""
+    """Latency before, during or after a transition. The percentiles are None if nothing was released."""
 
     number: int
     label: str
@@ -107,18 +107,13 @@ class Phase(msgspec.Struct, frozen=True):
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything on the page.
-
-    first, last: of the readings' times, in the time zone; None without readings.
-    hours:       quantity -> weekday (0 is Monday) and hour of the day -> mean.
-    delays:      by `bucket_s` seconds.
-    whole:       False for an early page, which has only the first part of the facts.
-    """
+    """All data shown in the HTML report."""
 
     timezone: str
     summary: interest.Summary | None
     readings: int
     first: datetime | None
+    """Local time of the earliest reading, or None if there are none."""
     last: datetime | None
     stations: list[Station]
     stations_left_out: int
@@ -129,20 +124,25 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     episodes: list[Episode]
     days: dict[str, list[Day]]
     hours: dict[str, dict[tuple[int, int], float]]
+    """Quantity -> (weekday, hour of the day) -> mean. Monday is 0."""
     highest: dict[str, list[High]]
     bucket_s: int
     delays: list[Delay]
+    """Latency per bucket of `bucket_s` seconds."""
     phases: list[Phase]
     epochs: list[int]
     whole: bool = True
+    """False for the preliminary report, which lacks compliance and latency."""
 
 
 def gather(
     read: Callable[[Sequence[str]], DataFrame], options: JobOptions, early: Callable[[Facts], None] | None = None
 ) -> Facts:
-    """Compute what the report shows. read: gives the log with these columns at least.
+    """Compute the data of the report.
 
-    early: is given what is known after the first third of the work, with `whole` false.
+    Args:
+        read: Returns the log with at least the given columns.
+        early: Called with preliminary data after about a third of the work.
     """
     zone = options.columns.timezone
     found = readings(read(COLUMNS), options.columns).persist(StorageLevel.MEMORY_AND_DISK)
@@ -218,7 +218,7 @@ def _compliance(judged: DataFrame, runs: DataFrame) -> list[Compliance]:
 
 
 def _episodes(runs: DataFrame) -> list[Episode]:
-    """Return the longest of those that are counted in hours and days; a year is not an episode to look at."""
+    """Return the longest episodes above a limit, excluding yearly limits."""
     micros = F.unix_micros("start").alias("us")
     frame = runs.where(F.col("averaging") != "year").select("limit", "station", micros, "hours", "peak", "unit")
     rows = frame.orderBy(F.desc("hours"), F.desc("peak"), "limit", "station", "us").limit(EPISODES).collect()
@@ -250,7 +250,7 @@ def _highest(found: DataFrame, options: JobOptions) -> dict[str, list[High]]:
 
 
 def _delays(timed: DataFrame) -> tuple[int, list[Delay]]:
-    """Return the delay over time, and the width of its buckets: as fine as BUCKETS_MAX of them allow."""
+    """Return the finest bucket width that needs at most BUCKETS_MAX buckets, and the latency per bucket."""
     ends = timed.agg(F.unix_micros(F.min("time_released")), F.unix_micros(F.max("time_released"))).first()
     if ends is None or ends[0] is None:
         return BUCKETS_S[0], []
@@ -284,5 +284,5 @@ def _grouped(pairs: Iterable[tuple[str, Any]]) -> dict[str, list[Any]]:
 
 
 def length_of(facts: Facts) -> timedelta:
-    """Return the time that the readings span."""
+    """Return the time between the first and the last reading."""
     return timedelta(0) if facts.first is None or facts.last is None else facts.last - facts.first

@@ -1,4 +1,4 @@
-"""The report's pictures: facts in, SVG out."""
+"""Draws the report's charts as SVG."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NAMES = {
 }
 WEEKDAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 KM_PER_DEGREE = 111.195
-"""Of latitude, on a sphere of 6,371 km."""
+"""Length of one degree of latitude, for an earth radius of 6,371 km."""
 
 GRADES = (
     (0, "kept", "all kept"),
@@ -33,12 +33,12 @@ GRADES = (
 
 
 def name_of(quantity: str) -> str:
-    """Return what a quantity is called: NO₂, total hydrocarbons."""
+    """Return a quantity's display name, such as NO₂ or "total hydrocarbons"."""
     return NAMES.get(quantity, quantity.replace("_", " "))
 
 
 def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Compliance]]:
-    """Return by station what was not kept of a set of limits; a station with all kept is not there."""
+    """Return the violated limits of a limit set by station, omitting stations without violations."""
     found: dict[str, list[Compliance]] = {}
     for one in compliance:
         if one.set == set_ and not one.kept:
@@ -47,12 +47,12 @@ def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Comp
 
 
 def grade(count: int) -> tuple[int, str, str]:
-    """Return the grade of a station with so many limits exceeded."""
+    """Return the entry of GRADES for a station that exceeded `count` limits."""
     return GRADES[min(count, len(GRADES) - 1)]
 
 
 def station_map(facts: Facts, set_: str) -> str:
-    """Return the stations where they lie, coloured by how many limits of a set were exceeded, with a scale in km."""
+    """Draw a map of the stations, coloured by how many limits of a set each one exceeded."""
     placed = [(one, one.lat, one.lon) for one in facts.stations if one.lat is not None and one.lon is not None]
     if not placed:
         return ""
@@ -66,7 +66,7 @@ def station_map(facts: Facts, set_: str) -> str:
     span_km = max((north - south) * KM_PER_DEGREE, (east - west) * KM_PER_DEGREE * narrow, 0.5)
     per_km = (width - 2 * margin) / span_km
     marks = []
-    # Those with the most exceedances last, so that they lie on top.
+    # Draw the stations with the most exceedances last, so that they appear on top.
     for one, lat, lon in sorted(placed, key=lambda each: len(over.get(each[0].name, ()))):
         x = round(width / 2 + (lon - centre) * KM_PER_DEGREE * narrow * per_km, 2)
         y = round(height / 2 - (lat - middle) * KM_PER_DEGREE * per_km, 2)
@@ -97,7 +97,7 @@ def _about(one: Station, wrong: Sequence[Compliance], judged: bool) -> str:
 
 
 def what_of(one: Compliance) -> str:
-    """Return in words what was exceeded."""
+    """Describe a limit violation in one line."""
     if one.averaging == "year":
         return f"{one.limit}: mean {number(one.peak)} {one.unit}, limit {number(one.value)}"
     times = f"{one.exceedances} times" if one.exceedances != 1 else "once"
@@ -107,7 +107,7 @@ def what_of(one: Compliance) -> str:
 
 
 def series_plot(facts: Facts, quantity: str) -> str:
-    """Return the daily means over time: the stations' mean between the lowest and the highest, and limits for a day."""
+    """Plot a quantity's daily mean over all stations, with the range between stations and the daily limits."""
     days = facts.days[quantity]
     width, height, left, right, top, bottom = 560.0, 190.0, 46.0, 20.0, 12.0, 24.0
     unit = facts.units.get(quantity, "")
@@ -132,7 +132,8 @@ def series_plot(facts: Facts, quantity: str) -> str:
     for value, names in groupby(reversed(limits), key=lambda each: each[0]):
         if value <= high:
             label, at = f"{number(value)}: {', '.join(sorted(each for _, each in names))}", y(value)
-            beside = at - 3 if at - above > 14 else at + 10  # below its line where the next one is close
+            # put the label below the line if the previous limit is close
+            beside = at - 3 if at - above > 14 else at + 10
             above = at
             parts.append(tag("line", title(label), x1=left, x2=width - right, y1=at, y2=at, class_="limit"))
             parts.append(text(width - right, beside, label, class_="tick limit-name", anchor="end"))
@@ -155,7 +156,7 @@ def series_plot(facts: Facts, quantity: str) -> str:
 
 
 def _runs(days: Sequence[Day]) -> list[list[Day]]:
-    """Return the days in stretches without a gap."""
+    """Split the days into runs of consecutive dates."""
     keyed = groupby(enumerate(days), key=lambda pair: pair[1].day.toordinal() - pair[0])
     return [[day for _, day in run] for _, run in keyed]
 
@@ -183,7 +184,7 @@ def _y_axis(y: Scale, at: Sequence[float], left: float, right: float) -> list[st
 
 
 def heat_map(facts: Facts, quantity: str) -> str:
-    """Return the mean of each hour of each weekday as a colour, with the scale beside it."""
+    """Draw a heat map of a quantity's mean by weekday and hour, with a colour scale."""
     means = facts.hours[quantity]
     unit = facts.units.get(quantity, "")
     low, high = min(means.values()), max(means.values())
@@ -233,7 +234,7 @@ def heat_map(facts: Facts, quantity: str) -> str:
 
 
 def delay_plot(facts: Facts) -> str:
-    """Return the percentiles of the delay over time, on a logarithmic scale, with the transitions marked."""
+    """Plot latency percentiles over time on a logarithmic scale, with the transitions marked."""
     rows = facts.delays
     if not rows:
         return ""
@@ -304,5 +305,5 @@ def _delay_words(row: Delay) -> str:
 
 
 def transition_rows(phases: Sequence[Phase]) -> list[list[Phase]]:
-    """Return the three phases of each transition."""
+    """Group the phases (before, during, after) by transition."""
     return [list(group) for _, group in groupby(phases, key=lambda one: one.number)]

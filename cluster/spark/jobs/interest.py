@@ -1,19 +1,17 @@
-"""`interest`: who wants what, and how much of it there is: for sizing a cluster and for pricing.
+"""The `interest` job: statistics on what subscribers match, for sizing a cluster and for pricing.
 
-    interest_subscriptions  subscription, client_number, matches, selectivity (share of the publications)
-    interest_clients        client, notifications, share
-    interest_attributes     attribute, type, publications that carry it, their matches, matches_per_publication
-    interest_overlap        pairs of subscriptions: how often both match, share of either (jaccard), of the smaller
-    interest_ranges         tenths of the values of each number, and how many subscriptions match there
-    interest.json           the summary, Summary below
+    interest_subscriptions  matches and selectivity per subscription
+    interest_clients        notifications per client
+    interest_attributes     publications and matches per attribute and type
+    interest_overlap        how often two subscriptions match the same publication
+    interest_ranges         matches per decile of each numeric attribute
+    interest.json           the `Summary`
 
-Known and not known. The log holds what matched, so a subscription that never did is not in it: how many were open must
-be said (options.open_subscriptions), else `subscriptions_open` and `share_never_matched` are null. If the log holds
-matched publications alone, shares are of those unless `options.publications` says how many there were; `log_holds`
-tells.
+The log lacks subscriptions that never matched, and by default also publications that matched nothing. Pass
+`open_subscriptions` and `publications` in the options to account for them.
 
-All but overlap and ranges are sums, so a stream keeps them: `interest_sums` has what earlier batches summed up to, and
-the last batch's own, so that to apply a batch twice counts it once.
+Streaming updates everything except overlap and ranges. `interest_sums` keeps the last batch's sums separate from the
+earlier total, so that a replayed batch is counted once.
 """
 
 from __future__ import annotations
@@ -44,12 +42,12 @@ MAPS = {"numbers": "float", "integers": "int", "strings": "string", "flags": "bo
 COLUMNS = ("time_accepted", "subscriptions", "clients", "nulls", *MAPS)
 SUM_COLUMNS = ("kind", "name", "publications", "matches")
 CLIENT_BITS = 20
-"""A subscription's number is client << 20 | the client's own number."""
+"""A subscription id is the client number shifted left by this many bits, plus the client's subscription number."""
 PARTS = 10
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """How many subscriptions a publication matches."""
+    """The distribution of the number of matching subscriptions per publication."""
 
     mean: float
     p50: int
@@ -58,40 +56,36 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """What a capacity model may begin with, before it has measured anything itself. Rates are publications per second.
-
-    since, until:          of acceptance, UTC; seconds: between them.
-    log_holds:             "all" publications or "matched" ones alone; rates and shares are of those, or of as many as
-                           was said there were.
-    publications_per_second_peak: of the busiest minute in the log.
-    notifications_per_publication: clients that one went to, mean.
-    bytes_per_publication: names and values, as MessagePack spells them: about what a publication's attributes take on
-                           the wire, without its frame.
-    subscriptions_seen:    that matched at least once. subscriptions_open, share_never_matched: null where not known.
-    """
+    """A summary of the workload, which the autoscaler's capacity model can use as its prior."""
 
     since: datetime
+    """The first acceptance time, in UTC."""
     until: datetime
     seconds: float
     log_holds: str
+    """Whether the log contains "all" publications or only the "matched" ones."""
     publications: int
     publications_per_second: float
     publications_per_second_peak: float
+    """The rate in the busiest minute."""
     matched_share: float
     matches_per_publication: Spread
     notifications_per_publication: float
     bytes_per_publication: float
+    """Estimated mean size of the attributes in MessagePack, without framing."""
     subscriptions_seen: int
+    """Number of subscriptions that matched at least once."""
     subscriptions_open: int | None
+    """None unless given in the job's options."""
     share_never_matched: float | None
     clients_seen: int
 
 
 def sums(log: DataFrame) -> DataFrame:
-    """Return everything countable as rows of kind, name, publications, matches; sums of parts are those of the whole.
+    """Aggregate the log into additive counters, as rows of (kind, name, publications, matches).
 
-    kind total (names: all, matched, notifications, bytes; first_us and last_us, which are no sums; the figure is under
-    `matches`), minute, spread (name: a number of matches), subscription, client, and the attribute types.
+    The kinds are minute, spread (named by the match count), subscription, client, each attribute type, and total. A
+    total's value is in `matches`; the totals first_us and last_us are a minimum and a maximum instead of sums.
     """
     micros = F.unix_micros("time_accepted")
     row = log.select("*", F.size("subscriptions").cast("long").alias("n"), micros.alias("us"))
@@ -122,7 +116,7 @@ def sums(log: DataFrame) -> DataFrame:
 
 
 def subscriptions(counted: DataFrame, publications: int) -> DataFrame:
-    """Return the table of subscriptions, from sums."""
+    """Derive the per-subscription table from the counters of `sums`."""
     number = F.col("name").cast("long")
     return counted.where(F.col("kind") == "subscription").select(
         number.alias("subscription"),
@@ -133,7 +127,7 @@ def subscriptions(counted: DataFrame, publications: int) -> DataFrame:
 
 
 def clients(counted: DataFrame, publications: int) -> DataFrame:
-    """Return the table of clients, from sums."""
+    """Derive the per-client table from the counters of `sums`."""
     return counted.where(F.col("kind") == "client").select(
         F.col("name").alias("client"),
         F.col("publications").alias("notifications"),
@@ -142,7 +136,7 @@ def clients(counted: DataFrame, publications: int) -> DataFrame:
 
 
 def attributes(counted: DataFrame) -> DataFrame:
-    """Return the table of attributes, from sums."""
+    """Derive the per-attribute table from the counters of `sums`."""
     return counted.where(F.col("kind").isin(*MAPS.values())).select(
         F.col("name").alias("attribute"),
         F.col("kind").alias("type"),
@@ -153,9 +147,9 @@ def attributes(counted: DataFrame) -> DataFrame:
 
 
 def overlap(log: DataFrame, counted: DataFrame, most: int) -> DataFrame:
-    """Return the pairs, of the `most` subscriptions with the most matches, that have matched a publication together.
+    """Return how often each pair of the `most` most-matched subscriptions matched the same publication.
 
-    Publications that match the same subscriptions are counted once for all before pairs are made of them.
+    Publications with the same set of matches are aggregated before the pairs are generated.
     """
     chosen = counted.where(F.col("kind") == "subscription").select(
         F.col("name").cast("long").alias("subscription"), F.col("publications").alias("own")
@@ -180,10 +174,9 @@ def overlap(log: DataFrame, counted: DataFrame, most: int) -> DataFrame:
 
 
 def ranges(log: DataFrame) -> DataFrame:
-    """Return PARTS ranges of the values of each number, each with about as many publications, and their matches.
+    """Split each numeric attribute into PARTS quantile ranges, and count the publications and matches in each.
 
-    Columns: attribute, low, high (a value belongs to the range from low up to below high; the last one has its high as
-    well), publications, matches, matches_per_publication. Fewer ranges where many values are equal.
+    A range includes `low` and excludes `high`, except the last. Repeated values result in fewer ranges.
     """
     both = F.map_concat("numbers", F.transform_values("integers", lambda _, value: value.cast("double")))
     values = log.select(F.size("subscriptions").alias("n"), F.explode(both).alias("attribute", "value"))
@@ -207,11 +200,7 @@ def ranges(log: DataFrame) -> DataFrame:
 
 
 def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Summary | None:
-    """Return the summary of sums, None for an empty log.
-
-    Shape: rows of SUM_COLUMNS; those of kinds total, minute and spread are looked at, and how many subscriptions and
-    clients there are.
-    """
+    """Compute the workload summary from rows of SUM_COLUMNS, or return None if the log is empty."""
     total = {name: matches for kind, name, _, matches in counted if kind == "total"}
     if not total.get("all"):
         return None
@@ -252,7 +241,7 @@ def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Su
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the five tables; the summary is the runner's to write, of the same sums (write_summary)."""
+    """Return the job's tables. The caller then writes the summary with `write_summary`."""
     log = log.select(*COLUMNS).persist(StorageLevel.DISK_ONLY)
     counted = sums(log).cache()
     published = max(_published(counted), options.publications or 0)
@@ -267,7 +256,7 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return a stream that keeps subscriptions, clients, attributes and the summary."""
+    """Return a stream that updates the subscription, client and attribute tables and the summary."""
 
     def on_frame(rows: DataFrame, number: int, folder: Path) -> None:
         fresh = sums(rows).toArrow()
@@ -288,9 +277,9 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
 
 
 def fold(before: pa.Table | None, fresh: pa.Table, number: int) -> pa.Table:
-    """Return the sums with this batch's in them, once, also when it is applied again after a crash.
+    """Add a micro-batch's counters to the stored ones, idempotently.
 
-    Rows of earlier batches are added up, under the number before this one's.
+    The batch is stored under `number`, and all earlier batches are summed under `number - 1`.
     """
     fresh = fresh.select(list(SUM_COLUMNS))
     own = fresh.append_column("batch", pa.array([number] * len(fresh), pa.int64()))
@@ -302,7 +291,7 @@ def fold(before: pa.Table | None, fresh: pa.Table, number: int) -> pa.Table:
 
 
 def add_up(parts: pa.Table) -> pa.Table:
-    """Return the sums over all batches, a row for each kind and name."""
+    """Sum the counters of all batches into one row per kind and name."""
     grouped = parts.group_by(["kind", "name"]).aggregate(
         [("publications", "sum"), ("matches", "sum"), ("matches", "min"), ("matches", "max")]
     )
@@ -322,7 +311,7 @@ def add_up(parts: pa.Table) -> pa.Table:
 
 
 def write_summary(folder: Path, options: JobOptions) -> Summary | None:
-    """Write the summary of the sums in a folder beside them, and return it; None and no file for an empty log."""
+    """Write and return the summary of the counters stored in `folder`. Returns None if the log was empty."""
     parts = read(folder, SUMS)
     if parts is None:
         return None
@@ -353,7 +342,7 @@ def _bytes() -> Column:
 
 
 def _at(spread: list[tuple[int, int]], share: float) -> int:
-    """Return the number of matches that this share of the publications has at most."""
+    """Return a quantile of the matches per publication, from sorted (matches, publications) pairs."""
     wanted = share * sum(publications for _, publications in spread)
     for count, publications in spread:
         wanted -= publications

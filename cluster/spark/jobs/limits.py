@@ -1,4 +1,4 @@
-"""The limit values of `cluster.readings.limits`, for programs that import them from here."""
+"""Re-exports `cluster.readings.limits` for backward compatibility."""
 
 from cluster.readings.limits import DEFAULT_PATHS, Averaging, Coverage, Limit, Limits, limits_from, load_limits
 

@@ -1,4 +1,4 @@
-"""What the jobs can be asked, checked before Spark starts."""
+"""The options of the analytics jobs, which are validated before Spark starts."""
 
 from __future__ import annotations
 
@@ -18,50 +18,46 @@ Count = Annotated[int, Meta(ge=1)]
 
 
 class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of all jobs; each job uses a few.
-
-    columns:       which attributes hold what, and the time zone of days.
-    interval_s:    how far apart a station's readings of one quantity are when none is missing; for coverage.
-    watermark_s:   streaming: how late a reading may be, by the latest reading's time, to count in a window.
-    limits:        for exceedances.
-    k, window_s, slide_s: for topk; the window is a whole number of slides.
-    pairs_of:      interest: overlap is counted among so many subscriptions, those with the most matches.
-    open_subscriptions: how many were open; the log cannot tell of those that never matched. None: not known.
-    publications:  how many were published, where the log holds matched ones alone. None: as many as it has.
-    margin_s:      delay: how long before and after a transition is compared with it.
-    operations:    delay: what `kittiwake transitions --json` told of: a name, and the epochs that it led to. None: only
-                   what the log shows.
-    delta:         store: into Delta Lake.
-    """
+    """The options of all analytics jobs. Each job uses a subset."""
 
     columns: ReadingColumns = ReadingColumns()
+    """The attribute names for station, time and so on, and the local timezone."""
     interval_s: Positive = 3_600.0
+    """The expected time between a station's readings of one quantity, used to compute coverage."""
     watermark_s: Count = 7_200
+    """How far a streamed reading may lag behind the latest one and still count in its window."""
     limits: Limits = Limits()
     k: Count = 10
     window_s: Count = 86_400
+    """The window length for `topk`. Must be a multiple of `slide_s`."""
     slide_s: Count = 3_600
     pairs_of: Count = 200
+    """Number of most-matched subscriptions for which `interest` computes the overlap."""
     open_subscriptions: int | None = None
+    """Total open subscriptions, including those that never matched, if known."""
     publications: int | None = None
+    """Total publications, including those not in the log, if known."""
     margin_s: Positive = 10.0
+    """Length of the periods before and after a transition that `delay` compares with it."""
     operations: tuple[tuple[str, tuple[int, ...]], ...] | None = None
+    """Each scaling operation's name and epochs, from `kittiwake transitions --json`."""
     delta: bool = False
+    """Whether `store` writes a Delta Lake table instead of plain Parquet."""
 
     def check(self) -> JobOptions:
-        """Return the options. Raises ConfigError for what no single option shows."""
+        """Validate the timezone and the constraints between options, and return self. Raises ConfigError."""
         if self.columns.timezone not in zoneinfo.available_timezones():
             raise ConfigError(f"timezone: {self.columns.timezone!r} is not in the time zone database")
         if self.window_s % self.slide_s:
             raise ConfigError(f"window: {self.window_s} s is no whole number of slides of {self.slide_s} s")
         if self.watermark_s < 3_600 and self.columns.timezone != "UTC":
-            # Where clocks go back by an hour, a local day sees an hour twice: less would drop the second one.
+            # When daylight saving ends a local hour repeats, and a shorter watermark would drop the repetition.
             raise ConfigError(f"watermark: {self.watermark_s} s, with a time zone the least is 3600 s")
         return self
 
 
 def folder_of(to: str | Path) -> Path:
-    """Return the folder for results, made if need be. Raises ConfigError."""
+    """Create the results folder if needed, and return its path. Raises ConfigError."""
     path = Path(to)
     try:
         path.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The report as one HTML page: facts in, text out. Nothing on it is fetched: no script, no font, no picture."""
+"""Renders the report as one self-contained HTML page, without scripts or external resources."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cluster.spark.jobs.svg import number
 
 STYLE = Path(__file__).with_name("report.css")
 FIRST = ("no2", "o3", "pm10", "pm25", "so2", "co", "no", "nox", "benzene")
-"""The order of quantities; others follow by name."""
+"""The quantities that the report lists first. Others follow alphabetically."""
 
 AVERAGINGS = {"hour": "hour", "eight_hours": "8 hours, day's highest", "day": "day", "year": "year"}
 HEAT_MAPS = 4
@@ -23,11 +23,11 @@ AGAIN = '<meta http-equiv="refresh" content="5">'
 MORE = "<p>More follows in a moment; this page shows it by itself.</p>"
 
 Cell = tuple[str, str]
-"""A class ("" or "n", for numbers) and what is in the cell, as HTML."""
+"""A table cell's CSS class ("n" for numbers, else empty) and its HTML content."""
 
 
 def page(facts: Facts, title: str) -> str:
-    """Return the page."""
+    """Render the report as HTML."""
     sections = (
         ("summary", "At a glance", _summary(facts)),
         ("map", "Where limits were exceeded", _maps(facts)),
@@ -56,12 +56,12 @@ def page(facts: Facts, title: str) -> str:
 
 
 def ordered(quantities: Iterable[str]) -> list[str]:
-    """Return quantities in the order of the page."""
+    """Sort quantities into the report's display order."""
     return sorted(quantities, key=lambda each: (FIRST.index(each) if each in FIRST else len(FIRST), each))
 
 
 def table(head: Sequence[Cell], rows: Iterable[str], *, key: str = "", caption: str = "") -> str:
-    """Return a table that scrolls sideways where it is too wide; rows are whole elements."""
+    """Render a horizontally scrollable table. `rows` are complete `<tr>` elements."""
     names = "".join(f'<th scope="col"{_class(class_)}>{escape(words)}</th>' for class_, words in head)
     said = f"<caption>{escape(caption)}</caption>" if caption else ""
     own = f' id="{key}"' if key else ""
@@ -70,7 +70,7 @@ def table(head: Sequence[Cell], rows: Iterable[str], *, key: str = "", caption: 
 
 
 def row(*cells: Cell, first: str = "") -> str:
-    """Return a row of a table; first: the cell that names it, as HTML."""
+    """Render a table row. `first` is the HTML of its header cell."""
     inside = "".join(f"<td{_class(class_)}>{html}</td>" for class_, html in cells)
     return f"<tr>{first}{inside}</tr>"
 
@@ -123,7 +123,7 @@ def _summary(facts: Facts) -> str:
 
 
 def _median(facts: Facts) -> float:
-    """Return the median of the buckets' medians, each as heavy as its publications."""
+    """Return the median of the time buckets' median latencies, weighted by publication count."""
     rows = sorted((one.p50, one.publications) for one in facts.delays)
     half = sum(weight for _, weight in rows) / 2
     for value, weight in rows:

@@ -1,11 +1,9 @@
-"""From rows of the matched output to readings: what, where, when, how much.
+"""Extracts sensor readings (station, quantity, time, value) from the matched output.
 
-The rules are those of `cluster.readings.reading`, here as Spark's columns. `Times` tells how many publications had no
-time of their own.
+This is the Spark version of the rules in `cluster.readings.reading`.
 
-Where the time stamps the end of what was measured, as with Madrid's hours, midnight still belongs to the day before: so
-`moment`, by which readings are put into hours and days, lies a microsecond before it. `local` is that moment on the
-clock of the time zone, for days and hours of the day.
+Readings are assigned to hours and days by the column `moment`. If timestamps mark the end of the measured interval,
+`moment` is one microsecond earlier, so that midnight belongs to the previous day. `local` is `moment` in local time.
 """
 
 from __future__ import annotations
@@ -22,30 +20,30 @@ from cluster.spark.attributes import number, text
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
-"""Of the log, those that readings are made of."""
+"""The log columns needed to extract readings."""
 
 YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 
 TIMES = "times"
-"""What a stream's progress calls the counts of `Times`."""
+"""The name of the observed metric under which a streaming query reports its `Times`."""
 MAPS = ("numbers", "integers", "strings")
 ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
-"""Text with a date; Spark would take a time alone for one of today."""
+"""Matches text that starts with a date. Spark would interpret a bare time as today."""
 
 
 class Times(msgspec.Struct, frozen=True):
-    """How many publications there were, and how many of them had no time of their own to go by.
-
-    without: had no attribute `time`. unread: one that is no time. ahead: one too far after the acceptance.
-    """
+    """Counts of the publications whose time attribute was unusable."""
 
     publications: int = 0
     without: int = 0
+    """The attribute was missing."""
     unread: int = 0
+    """The attribute could not be parsed as a time."""
     ahead: int = 0
+    """The time was too far after the publication was accepted."""
 
     def words(self, columns: ReadingColumns) -> list[str]:
-        """Return what a user should know of them, a sentence each."""
+        """Return warnings for the user about unusable time attributes."""
         instead = "the time of publishing counts instead"
         whole = f"of {self.publications:,} publications"
         said = []
@@ -60,7 +58,7 @@ class Times(msgspec.Struct, frozen=True):
 
 
 def own_time(columns: ReadingColumns) -> Column:
-    """Return a publication's own time as a timestamp, null if it has none that can be read."""
+    """Parse a publication's time attribute as a timestamp, or null if it is missing or invalid."""
     written = F.trim(F.col("strings")[columns.time])
     written = F.regexp_replace(written, r"^(\d{4})[/.](\d\d?)[/.]", "$1-$2-")
     written = F.regexp_replace(written, r"(:\d\d(?:\.\d+)?[+-]\d\d)(\d\d)$", "$1:$2")
@@ -75,14 +73,14 @@ def own_time(columns: ReadingColumns) -> Column:
 
 
 def _micros(value: Column) -> Column:
-    """Return microseconds since 1970 of a number of whichever unit, null where there can be no such time."""
+    """Convert a Unix time to microseconds, inferring its unit from its magnitude. Null on overflow."""
     size = F.abs(value)
     scaled = F.when(size < 1e11, value * 1_000_000).when(size < 1e14, value * 1_000).when(size < 1e17, value)
     return F.round(scaled.otherwise(value / 1_000)).try_cast("bigint")
 
 
 def event_time(columns: ReadingColumns) -> Column:
-    """Return a publication's time, by the rules of `cluster.readings.reading`."""
+    """Return a publication's time attribute, or else its publish time, or else its acceptance time."""
     times = (own_time(columns), F.col("time_published"))
     return F.coalesce(*(F.when(~_is_ahead(time, columns), time) for time in times), F.col("time_accepted"))
 
@@ -96,7 +94,7 @@ def _is_there(columns: ReadingColumns) -> Column:
 
 
 def times_counted(columns: ReadingColumns) -> list[Column]:
-    """Return the fields of `Times` as aggregates over a log."""
+    """Return the aggregate expressions that compute the fields of `Times`."""
     there = _is_there(columns)
     own = own_time(columns)
     return [
@@ -108,29 +106,30 @@ def times_counted(columns: ReadingColumns) -> list[Column]:
 
 
 def count_times(log: DataFrame, columns: ReadingColumns) -> Times:
-    """Return what the times of a log are like."""
+    """Count the log's publications with a missing, invalid or future time attribute."""
     (row,) = log.agg(*times_counted(columns)).collect()
     return Times(*row)
 
 
 def moment(time: Column, columns: ReadingColumns) -> Column:
-    """Return an instant within what a reading of this time measured."""
+    """Return an instant inside the interval that a reading with this timestamp measured."""
     return time - F.expr("INTERVAL 1 MICROSECOND") if columns.stamps == "end" else time
 
 
 def readings(log: DataFrame, columns: ReadingColumns) -> DataFrame:
-    """Return the readings of a log, streaming or not.
+    """Extract the readings from a batch or streaming log.
 
-    Columns: slot, offset, station, quantity, value, lat, lon, time, moment, local. station, lat and lon may be null.
+    The columns are slot, offset, station, quantity, value, lat, lon, time, moment and local. Station, lat and lon may
+    be null.
     """
     return _readings(log, columns, event_time(columns).alias("time"))
 
 
 def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
-    """Return the readings of a streaming log, for `closing`; the stream's progress has its `Times`.
+    """Extract the readings from a streaming log, and report `Times` in the query's progress.
 
-    A further column, `believed`, tells whether the time can be right. Readings of the future are left out: there are
-    some if the cluster's own clock was ahead when it accepted them.
+    The extra column `believed` is true if the timestamp is plausible. Readings in the future, which occur if the
+    cluster's own clock was ahead, are dropped.
     """
     counted = log.observe(TIMES, *times_counted(columns))
     own = own_time(columns)
@@ -146,7 +145,7 @@ def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFr
     names = F.when(named.isNotNull(), F.array(named)).otherwise(
         F.array_except(numeric, F.array(*map(F.lit, passed_over)))
     )
-    # Results of conditions repeat readings or sum them up, and would count twice.
+    # Exclude publications emitted by conditions, which repeat or aggregate readings and would count twice.
     whole = log.where(F.col("strings")[SCOPE_ATTRIBUTE].isNull()).select(
         "slot",
         "offset",
@@ -170,10 +169,10 @@ def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFr
 
 
 def not_ahead(frame: DataFrame, time: str, ahead_s: int) -> DataFrame:
-    """Return the rows whose time is no further ahead of the present than that."""
+    """Drop the rows whose column `time` is more than `ahead_s` in the future."""
     return frame.where(F.col(time) <= F.current_timestamp() + F.make_dt_interval(secs=F.lit(ahead_s)))
 
 
 def any_of(conditions: list[Column]) -> Column:
-    """Return whether one of the conditions holds; false without any."""
+    """Combine boolean columns with OR. An empty list gives false."""
     return reduce(lambda left, right: left | right, conditions, F.lit(False))

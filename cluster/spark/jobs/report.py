@@ -1,4 +1,4 @@
-"""`report`: one self-contained HTML page on what the log holds. facts.py computes, figures.py draws, page.py writes."""
+"""The `report` job: a self-contained HTML page about the log, built by `facts.py`, `charts.py` and `page.py`."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ def write_report(
     title: str | None = None,
     early: Callable[[Path], None] | None = None,
 ) -> Path:
-    """Write the page into a folder, in the place of an earlier one, and return its path.
+    """Write the HTML report into a folder, replacing any earlier one, and return its path.
 
-    read:  as facts.gather's.
-    early: has a first page written as soon as there is something to see, and is told its path.
+    Args:
+        read: Returns the log with at least the given columns.
+        early: If given, a preliminary page is written first, and this is called with its path.
     """
 
     def write(facts: Facts) -> Path:

@@ -1,8 +1,4 @@
-"""Runs the jobs: reads the log, has results written, shows how far it is.
-
-run_batch(spark, "series", log, options, folder)         -> the tables' folders, each replaced as a whole
-run_follow(spark, "series", log, options, folder, ...)   until it is stopped, or has caught up
-"""
+"""Runs an analytics job in batch mode (`run_batch`) or as a stream (`start`, `follow`), and reports progress."""
 
 from __future__ import annotations
 
@@ -40,10 +36,10 @@ JOBS: dict[str, ModuleType] = {
     "interest": interest,
     "delay": delay,
 }
-"""Those that make tables; `report` makes a page, see report.py."""
+"""The jobs that produce tables, by name. The `report` job is run by `report.py`."""
 
 BY_TIME = ("series", "exceedances", "topk")
-"""Those that go by the readings' own times."""
+"""The jobs that group readings by their time attribute."""
 
 POLL_S = 0.25
 
@@ -55,25 +51,23 @@ def columns_of(name: str) -> tuple[str, ...]:
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the log is.
-
-    path:    a folder of matched output; with format "parquet" any Parquet files with its columns.
-    options: of the data source, `filter` say.
-    """
+    """The location and format of a job's input."""
 
     path: str
+    """A matched output folder or, with the format "parquet", any Parquet files with the same columns."""
     format: str = "kittiwake"
     options: Mapping[str, str] = msgspec.field(default_factory=dict)
+    """Data source options, such as `filter`."""
 
     def read(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
-        """Return what is there now. columns: all that is going to be used, None for any."""
+        """Return the input as a batch DataFrame with the given columns, by default all."""
         if self.format == "kittiwake":
             return frames.read(spark, self.path, columns=columns, more=self.options)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         return frame if columns is None else frame.select(*columns)
 
     def follow(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
-        """Return what is there and what comes."""
+        """Return the input as a streaming DataFrame with the given columns, by default all."""
         if self.format == "kittiwake":
             return frames.follow(spark, self.path, columns=columns, more=self.options)
         reader = spark.readStream.format(self.format).options(**self.options)
@@ -83,25 +77,24 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class Progress:
-    """How far a stream is.
-
-    rows: read since it started. rows_per_second: of the last batch. batch: its number, -1 before the first one.
-    end: the source's own words for where the last batch ended. late: rows that came after the watermark, dropped.
-    times: of the publications, where the job goes by their own.
-    """
+    """The progress of one streaming query."""
 
     rows: int = 0
     rows_per_second: float = 0.0
+    """The processing rate of the last micro-batch."""
     batch: int = -1
+    """The last micro-batch's id, or -1 before the first."""
     end: str = ""
+    """The last micro-batch's end offsets, as JSON."""
     late: int = 0
+    """Number of rows dropped because they arrived after the watermark."""
     times: Times = field(default_factory=Times)
 
 
 def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say: Show | None = None) -> list[Path]:
-    """Compute a job's tables and put them into a folder. Raises SparkError, and pyspark's errors.
+    """Compute a job's tables, write them into a folder, and return their paths.
 
-    say: called with a sentence for each thing that is wrong with the readings' times.
+    `say` is called with each warning about unusable time attributes. Raises SparkError or pyspark's errors.
     """
     written = [tables.write(result, folder) for result in JOBS[name].batch(log, options)]
     if name == "interest" and interest.write_summary(folder, options) is not None:
@@ -116,7 +109,7 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
 def start(
     name: str, log: DataFrame, options: JobOptions, folder: Path, *, trigger_s: float | None
 ) -> list[StreamingQuery]:
-    """Start a job's streams. trigger_s: seconds between batches; None reads what is there and ends."""
+    """Start a job's streaming queries. If `trigger_s` is None, they process the available rows and stop."""
     queries = []
     for stream in JOBS[name].follow(log, options):
         tables.check_stream(folder, stream.table)
@@ -134,15 +127,15 @@ def start(
 def follow(
     queries: list[StreamingQuery], show: Callable[[dict[str, Progress]], None], stopped: Callable[[], bool]
 ) -> None:
-    """Wait until the queries end or `stopped` says so, and stop them cleanly: the batch underway is done, or undone.
+    """Wait until the queries end or `stopped()` is true, then stop them. `show` periodically receives their progress.
 
-    show: called now and then with the progress of each query.
-    Raises: SparkError when a query failed.
+    Raises:
+        SparkError: A query failed.
     """
     progress = {query.name or str(query.id): Progress() for query in queries}
     try:
         while not stopped():
-            # Asked before the look: what a query does between the two shows in the next one.
+            # Check this before reading the progress, so that a query's final batch is not missed.
             active = any(query.isActive for query in queries)
             for query, one in zip(queries, progress.values(), strict=True):
                 _look(query, one)
@@ -157,7 +150,7 @@ def follow(
 
 
 def behind(source: Input, progress: Progress) -> int | None:
-    """Return how many offsets are committed that the stream has not read; None where the source cannot say."""
+    """Return the number of committed rows that the stream has not read yet, or None if it is unknown."""
     if source.format != "kittiwake":
         return None
     from cluster.output.reader import open_log
@@ -211,7 +204,7 @@ def _raise_failed(queries: list[StreamingQuery]) -> None:
 
 
 def first_line(error: Exception) -> str:
-    """Return what an error of Spark says, without its stacks; of one of ours, without its class."""
+    """Extract a one-line message from a Spark error, without stack traces or Kittiwake's exception class names."""
     text = error.getMessage() if isinstance(error, PySparkException) else None
     lines = [line.strip() for line in (text or str(error)).splitlines() if line.strip()]
     ours = [line for line in lines if line.startswith("cluster.") or "Error: " in line]
@@ -221,7 +214,7 @@ def first_line(error: Exception) -> str:
 
 @contextmanager
 def watched(spark: SparkSession, show: Show) -> Iterator[None]:
-    """Show how many of Spark's tasks are done while the body runs."""
+    """Report Spark's stage and task progress from a background thread while the context is active."""
     done = threading.Event()
 
     def look() -> None:
@@ -232,7 +225,7 @@ def watched(spark: SparkSession, show: Show) -> Iterator[None]:
                 active = set(tracker.getActiveStageIds())
                 stages = [tracker.getStageInfo(stage) for stage in active]
             except (Py4JError, OSError):
-                return  # the JVM is gone, and whoever runs the body hears of it
+                return  # the JVM has exited; the main thread gets its own error
             finished += len(last - active)
             last = active
             known = [stage for stage in stages if stage is not None]

@@ -1,8 +1,7 @@
-"""`series`: mean, maximum, 95th percentile and coverage per station and quantity, hour by hour and day by day.
+"""The `series` job: hourly and daily mean, maximum, 95th percentile and coverage per station and quantity.
 
-Windows are over the readings' own time. Hours are those of UTC, days those of the time zone. The 95th percentile is
-exact, by linear interpolation between the two nearest ranks. Coverage is the share of the expected readings that are
-there, at most 1; a day on which the clocks change has 23 hours or 25.
+Windows use the readings' event time, with UTC hours and local days. The percentile is exact, with linear interpolation.
+Coverage is the fraction of the expected readings that are present, capped at 1.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return both tables."""
+    """Return the hourly and the daily table."""
     found = readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
     return [
         FinishedTable(HOURS, hourly(found, options.interval_s)),
@@ -48,7 +47,7 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return streams that keep both tables up to date; readings later than the watermark are dropped and counted."""
+    """Return streams that update the hourly and daily tables. Late readings are dropped and counted."""
     found = followed(log, options.columns)
     return [
         Stream(HOURS, hourly(closing(found, "moment", options), options.interval_s)),

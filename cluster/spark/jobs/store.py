@@ -1,18 +1,15 @@
-"""`store`: the log into a table of its own, by day and station, exactly once, for as long as it grows.
+"""The `store` job: copies the log exactly once into a table partitioned by day and station.
 
     DIR/store/day=2017-01-31/station=Retiro/batch-000000000012.parquet
 
-A row of the log becomes a row here, with the columns that one asks for first taken out of the maps: station, quantity,
-value (null where `quantity` names none), lat, lon, time. The day is that of the reading's own time, in the time zone,
-so a late publication lies with the day that it tells of.
+Each row gains the columns station, quantity, value, lat, lon and time. The day is the local day of the reading's event
+time.
 
-Once. Spark gives the rows in numbered batches, and gives a batch that it is not sure of again, with the same rows. A
-batch is written aside, synced, and each file renamed to a name that follows from the batch's number: what a crash left
-of it is overwritten by the same. At any moment a row is there once or not yet. With `delta` a batch is one commit of
-a Delta Lake table that bears (this store's id, the batch's number) as its transaction, and a number that the table has
-already is passed over.
+After a crash Spark replays a micro-batch with the same id and rows. File names derive from that id, so a replay
+overwrites its earlier files. With `delta`, each batch is one Delta Lake transaction tagged with the id, and a replay is
+skipped.
 
-Without --follow the same is done for what is there, and goes on from there the next time.
+Without --follow the job processes the available rows, and the next run continues from there.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ DIGITS = 12
 
 
 def rows_to_store(log: DataFrame, options: JobOptions) -> DataFrame:
-    """Return the log's rows as they are stored."""
+    """Add the partition columns and the extracted reading columns to the log's rows."""
     columns = options.columns
     time = event_time(columns)
     return log.select(
@@ -61,7 +58,7 @@ def rows_to_store(log: DataFrame, options: JobOptions) -> DataFrame:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return the stream."""
+    """Return the stream that appends to the Parquet or Delta Lake table."""
     frame = rows_to_store(log, options)
     if options.delta:
         return [Stream(DELTA, frame, mode="append", on_frame=append_to_delta)]
@@ -69,11 +66,11 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
 
 
 def put(rows: DataFrame, batch: int, folder: Path) -> None:
-    """Write a batch into the Parquet table, the first time or again."""
+    """Write a micro-batch into the Parquet table, idempotently."""
     staging = folder / STORE.name / STAGING
     shutil.rmtree(staging, ignore_errors=True)
     place = rows.repartition("day", "station").sortWithinPartitions("day", "station", "time", "slot", "offset")
-    # More rows a file than a batch can have: one file for each day and station, so that its name is known beforehand.
+    # Write exactly one file per day and station, so that a replay produces the same file names.
     place.write.option("maxRecordsPerFile", 0).partitionBy("day", "station").parquet(str(staging))
     touched = set()
     for written in sorted(staging.rglob("part-*.parquet")):
@@ -91,7 +88,7 @@ def put(rows: DataFrame, batch: int, folder: Path) -> None:
 
 
 def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
-    """Commit a batch to the Delta Lake table unless it is there. A batch is held in memory."""
+    """Commit a micro-batch to the Delta Lake table, unless it is already committed. Holds the batch in memory."""
     from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 
     place = str(folder / DELTA.name)
@@ -99,7 +96,7 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
     if DeltaTable.is_deltatable(place):
         last = DeltaTable(place).transaction_version(app)
         if last is not None and last >= batch:
-            sync_commit(folder / DELTA.name, app)  # whoever committed it may have died before it was synced
+            sync_commit(folder / DELTA.name, app)  # the previous run may have crashed before syncing
             return
     write_deltalake(
         place,
@@ -112,9 +109,9 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
 
 
 def sync_commit(table: Path, app: str) -> None:
-    """Have the newest commit of this store on disk, with its data: Spark is told next that the batch is done.
+    """Sync this store's latest Delta Lake commit and its data files, before Spark records the batch as done.
 
-    deltalake itself syncs nothing. Source: the Delta transaction log protocol, "Actions".
+    The deltalake package does not sync. See "Actions" in the Delta transaction log protocol.
     """
     log = table / "_delta_log"
     for commit in sorted(log.glob("[0-9]*.json"), reverse=True):
@@ -134,7 +131,7 @@ def sync_commit(table: Path, app: str) -> None:
 
 
 def store_id(folder: Path) -> str:
-    """Return the id under which batches are counted in the Delta table: one for the life of the stream's checkpoint."""
+    """Return the application id for Delta Lake transactions, which is created once per stream checkpoint."""
     note = folder / "_checkpoints" / f"{DELTA.name}.id"
     if not note.exists():
         note.parent.mkdir(parents=True, exist_ok=True)

@@ -1,8 +1,7 @@
-"""Small pieces of SVG as text: scales, ticks, marks. Own, not matplotlib's, for what a page needs beyond a picture.
+"""Helpers that build SVG as text: scales, ticks and shapes.
 
-Marks take their colours from the page's style sheet, so that one page serves light and dark screens; each has a title
-that shows when one points at it; text stays text, for readers and for screen readers. matplotlib's SVG has none of
-these.
+Unlike matplotlib's SVG, these shapes take their colours from the page's light or dark style sheet, have tooltips, and
+keep text accessible to screen readers.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ from dataclasses import dataclass
 from html import escape
 
 GLYPH = 6.5
-"""Width of a character of a tick's label (10.5 px), at most on average."""
+"""Upper estimate of the average character width in a tick label, in pixels."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """Maps [low, high] to [start, end], linearly or by logarithm."""
+    """Maps values in [low, high] to coordinates in [start, end], linearly or logarithmically."""
 
     low: float
     high: float
@@ -27,7 +26,7 @@ class Scale:
     logarithmic: bool = False
 
     def __call__(self, value: float) -> float:
-        """Return where a value lies, rounded to a hundredth."""
+        """Return a value's coordinate, rounded to two decimals."""
         low, high, at = self.low, self.high, value
         if self.logarithmic:
             low, high, at = math.log10(low), math.log10(high), math.log10(max(value, self.low))
@@ -52,7 +51,7 @@ def powers(low: float, high: float) -> list[float]:
 
 
 def number(value: float, digits: int = 3) -> str:
-    """Return a number for people: `1,234`, `56.7`, `0.089`."""
+    """Format a number with `digits` significant digits: `1,234`, `56.7`, `0.089`."""
     if value == 0:
         return "0"
     if abs(value) >= 10 ** (digits - 1):
@@ -63,7 +62,7 @@ def number(value: float, digits: int = 3) -> str:
 
 
 def tag(name: str, *inside: str, **attributes: object) -> str:
-    """Return an element. Attributes are escaped, `class_` is class, `_` is `-`; what is inside is not escaped."""
+    """Build an element. Attribute values are escaped, but `inside` is not. Underscores in names become hyphens."""
     given = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{escape(str(value))}"'
         for key, value in attributes.items()
@@ -73,29 +72,29 @@ def tag(name: str, *inside: str, **attributes: object) -> str:
 
 
 def text(x: float, y: float, words: str, *, class_: str = "", anchor: str = "start") -> str:
-    """Return a line of text."""
+    """Build an SVG text element."""
     return tag("text", escape(words), x=x, y=y, class_=class_, text_anchor=anchor)
 
 
 def below(x: float, y: float, words: str, width: float) -> str:
-    """Return a label of an axis below its tick, moved as far as needed to be whole in a picture of this width."""
+    """Build an axis label centred at `x`, shifted if needed to fit within `width`."""
     half = GLYPH * len(words) / 2
     return text(round(min(max(x, half), width - half), 2), y, words, class_="tick", anchor="middle")
 
 
 def title(words: str) -> str:
-    """Return what shows when one points at the mark that this is in."""
+    """Build a `<title>` element, which is the tooltip of its parent."""
     return tag("title", escape(words))
 
 
 def line(points: Iterable[tuple[float, float]], class_: str) -> str:
-    """Return a line through the points; nothing for less than two."""
+    """Build a polyline, or return an empty string for fewer than two points."""
     joined = [f"{x:g},{y:g}" for x, y in points]
     return tag("polyline", points=" ".join(joined), class_=class_) if len(joined) > 1 else ""
 
 
 def band(points: Sequence[tuple[float, float, float]], class_: str) -> str:
-    """Return the area between two lines over the same x; points are (x, y of one, y of the other)."""
+    """Build a polygon that fills the area between two curves, from (x, y1, y2) points."""
     if len(points) < 2:
         return ""
     there = [f"{x:g},{low:g}" for x, low, _ in points]
@@ -104,7 +103,7 @@ def band(points: Sequence[tuple[float, float, float]], class_: str) -> str:
 
 
 def picture(width: float, height: float, name: str, *inside: str) -> str:
-    """Return a whole picture, as wide as its place; name: what it shows, for those who do not see it."""
+    """Build a scalable `<svg>` element. `name` is its accessible label."""
     return tag("svg", title(name), *inside, viewBox=f"0 0 {width:g} {height:g}", role="img", aria_label=name)
 
 
@@ -118,11 +117,11 @@ RAMP = (
     (254, 188, 43),
     (240, 249, 33),
 )
-"""matplotlib's `plasma` at eighths: equal steps look equal, also without colour vision and in print."""
+"""Eight samples of matplotlib's `plasma` colour map, which is perceptually uniform and colour-blind safe."""
 
 
 def ramp(share: float) -> str:
-    """Return the colour for 0 to 1."""
+    """Return the hex colour of a value from 0 to 1 on the RAMP colour map."""
     place = min(max(share, 0.0), 1.0) * (len(RAMP) - 1)
     index = min(int(place), len(RAMP) - 2)
     part = place - index

@@ -1,13 +1,11 @@
-"""Result tables on disk: Parquet, one folder a table, in months where a table has a time.
+"""Stores result tables as Parquet, one folder per table, partitioned by month if the table has a time column.
 
-    DIR/series_hours/month=2017-01/part.parquet        begun at another name, synced, renamed
-    DIR/_checkpoints/series_hours/                     only where a stream keeps the table up to date
+    DIR/series_hours/month=2017-01/part.parquet
+    DIR/_checkpoints/series_hours/                     only for tables that a stream updates
 
-A finished job replaces a whole table: written beside it, then put in its place. A stream changes single rows, known by
-the table's keys: the months that a batch touches are written anew, each in one rename. To apply a batch twice, as after
-a crash between the table and Spark's own commit, gives the same table; so each result is there once.
-
-The two do not mix: a table that a stream keeps is not replaced, and a stream does not begin on a finished one.
+A batch job replaces a whole table by renaming its folder. A stream upserts rows by key, atomically rewriting each
+affected month, so replaying a micro-batch is harmless. A table belongs either to batch jobs or to a stream, never to
+both.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ Apply = Callable[[pa.Table, int, Path], None]
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """What a table is called, which columns make a row's key, and the timestamp or date that says its month."""
+    """A result table's name, its key columns, and the time column that partitions it by month."""
 
     name: str
     keys: tuple[str, ...]
@@ -44,7 +42,7 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class FinishedTable:
-    """A finished table, not yet computed."""
+    """A batch job's result table, and the lazy DataFrame that computes it."""
 
     table: Table
     frame: DataFrame
@@ -52,23 +50,20 @@ class FinishedTable:
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """A streaming frame, and what becomes of each of its batches.
-
-    mode:  Spark's output mode: "update" for aggregates, "append" for rows as they come.
-    apply: (the batch, its number, the results' folder); None: the batch's rows replace those with the same keys.
-           It must not mind being called twice with the same batch.
-    on_frame: instead of `apply`, for batches that are to stay with Spark.
-    """
+    """A streaming DataFrame, and how to write its micro-batches to a result table."""
 
     table: Table
     frame: DataFrame
     mode: str = "update"
+    """Spark's output mode: "update" for aggregates, "append" for plain rows."""
     apply: Apply | None = None
+    """An idempotent writer, called with (Arrow table, batch id, results folder). The default upserts by key."""
     on_frame: Callable[[DataFrame, int, Path], None] | None = None
+    """Like `apply`, but receives the micro-batch as a DataFrame."""
 
 
 def write(result: FinishedTable, folder: Path) -> Path:
-    """Compute a table and put it in the place of an earlier one. Returns its folder. Raises SparkError."""
+    """Compute a table, replace its previous version, and return its folder. Raises SparkError if a stream owns it."""
     table = result.table
     if checkpoint(folder, table).exists():
         raise SparkError(f"{folder / table.name}: a stream keeps this table; give another folder")
@@ -88,17 +83,14 @@ def write(result: FinishedTable, folder: Path) -> Path:
 
 
 def with_month(result: FinishedTable) -> DataFrame:
-    """Return a result's frame, with the column that says where a row lies."""
+    """Return a result's DataFrame, adding the `month` partition column if the table has one."""
     if result.table.month_of is None:
         return result.frame
     return result.frame.withColumn(MONTH, F.date_format(result.table.month_of, "yyyy-MM"))
 
 
 def upsert(folder: Path, table: Table, rows: pa.Table, gone: pa.Table | None = None) -> None:
-    """Put rows into a table in the place of those with the same keys, and take out those whose keys are in `gone`.
-
-    Cost: each month touched is read and written anew.
-    """
+    """Insert or replace `rows` by key, and delete the rows whose keys are in `gone`. Rewrites each affected month."""
     touched = rows if gone is None else pa.concat_tables([rows.select(list(table.keys)), gone.select(list(table.keys))])
     for month in _months(table, touched):
         place = folder / table.name / ("" if month is None else f"{MONTH}={month}")
@@ -112,7 +104,7 @@ def upsert(folder: Path, table: Table, rows: pa.Table, gone: pa.Table | None = N
 
 
 def replace_file(file: Path, rows: pa.Table) -> None:
-    """Write a Parquet file so that a reader sees the old one or the new one, and a crash leaves one of them."""
+    """Replace a Parquet file atomically and durably."""
     file.parent.mkdir(parents=True, exist_ok=True)
     aside = file.with_name(f"_{file.name}.new")
     pq.write_table(rows, aside, compression="zstd")
@@ -123,7 +115,7 @@ def replace_file(file: Path, rows: pa.Table) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Return when the names in a folder survive a crash of the machine."""
+    """Flush a folder's directory entries to stable storage."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -132,7 +124,7 @@ def sync_folder(folder: Path) -> None:
 
 
 def read(folder: Path, table: Table) -> pa.Table | None:
-    """Return a table's rows in the order of its keys, None if it has never been written."""
+    """Read a result table sorted by its keys, or return None if it does not exist."""
     place = folder / table.name
     if not place.is_dir():
         return None
@@ -142,12 +134,12 @@ def read(folder: Path, table: Table) -> pa.Table | None:
 
 
 def checkpoint(folder: Path, table: Table) -> Path:
-    """Return where the stream that keeps a table notes how far it is."""
+    """Return the Spark checkpoint folder of the stream that updates a table."""
     return folder / CHECKPOINTS / table.name
 
 
 def check_stream(folder: Path, table: Table) -> None:
-    """Raise SparkError where a table has rows and no stream keeps it."""
+    """Raise SparkError if the table already exists without a stream checkpoint."""
     place = folder / table.name
     if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
         raise SparkError(f"{place}: this table is there, and no stream keeps it; give another folder")

@@ -1,14 +1,11 @@
-"""`topk`: the k highest readings of each quantity in each sliding window.
+"""The `topk` job: the k highest readings of each quantity per sliding window of event time.
 
-The analytic twin of CUPUS's top-k/w subscriptions (deliverable D4.5.1, sections 2.2.2 and 4.4.2): windows of length w
-that begin at every whole multiple of the slide since 1970, over the readings' own time. Of equal values the more
-recent reading goes first, as CUPUS breaks ties, then the station by name, then slot and offset, so that the answer is
-one and the same.
+This is the analytics counterpart of CUPUS's top-k/w subscriptions (deliverable D4.5.1, sections 2.2.2 and 4.4.2).
+Windows start at multiples of the slide. Ties go to the more recent reading, as in CUPUS, then by station, slot and
+offset.
 
-The k highest of a window are among the k highest of each of its slides; so readings are first thinned out slide by
-slide, and a stream needs no more of the past than the table itself: the k highest of (those in the table, those of the
-batch). No watermark: a late reading takes its place however late it is. To apply a batch twice changes nothing, as
-a reading is known by its slot and offset.
+Readings are first reduced to the top k per slide. A stream merges each micro-batch with the stored table, so it needs
+no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless.
 """
 
 from __future__ import annotations
@@ -57,12 +54,12 @@ def highest(found: DataFrame, k: int) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the table."""
+    """Return the table of the top k readings per window."""
     return [FinishedTable(TOP, top(readings(log, options.columns), options.k, options.window_s, options.slide_s))]
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return a stream that keeps the table."""
+    """Return a stream that updates the top-k table."""
 
     def on_frame(rows: DataFrame, number: int, folder: Path) -> None:
         merge(folder, top(rows, options.k, options.window_s, options.slide_s).toArrow(), options.k)
@@ -71,7 +68,7 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
 
 
 def merge(folder: Path, rows: pa.Table, k: int) -> None:
-    """Put the k highest of the table's rows and these into the table, window by window."""
+    """Merge new rows into the stored table, keeping the k highest per quantity and window."""
     months: dict[str, list[dict[str, object]]] = {}
     for row in rows.to_pylist():
         months.setdefault(f"{row['start']:%Y-%m}", []).append(row)
