@@ -62,7 +62,7 @@ class LeastSquares:
     cells: dict[Hashable, Cell] = field(default_factory=dict)
     seen: int = 0
     _solved: list[float] | None = None
-    _inverted: Floats | None = None
+    _inverted: NDArray[np.floating] | None = None
     _kept: tuple[int, ...] = ()
     _since: int = 0
 

@@ -158,7 +158,7 @@ class View:
         return tuple(sorted(chosen))
 
     @property
-    def serving_matchers(self) -> list[tuple[int, ...]]:
+    def serving_matchers(self) -> list[list[int]]:
         """For each serving copy, the slots of its matchers."""
         return [self.copies[index].matchers for index in self.serving]
 

@@ -197,7 +197,7 @@ def test_what_a_port_needs_before_it_may_open(port: dict[str, Any], needs_users:
             "{tls: {certificate: a.pem, key: a.key, client_cas: b.pem}}",
             "client_port.tls.client_cas: no such key (did you mean client_ca?)",
         ),
-        ("{insecure: no-user}", "client_port.insecure: Invalid enum value 'no-user'"),
+        ("{insecure: no-user}", "client_port.insecure: Invalid enum value 'no-user'; allowed are no-tls, no-users"),
     ],
 )
 def test_a_mistake_about_tls_is_named(tmp_path: Path, port: str, said: str) -> None:

@@ -158,7 +158,7 @@ def test_the_schedule_raises_floors_a_horizon_early_and_until_its_end() -> None:
 
 def test_what_cannot_be_scheduled_is_refused() -> None:
     entry = Scheduled(cron="0 25 * * *", layer="matcher", min_replicas=4, for_s=7200)
-    with pytest.raises(ConfigError, match="hour: '25'"):
+    with pytest.raises(ConfigError, match="invalid hour '25'"):
         PolicyForecast(ForecastPolicy(method="schedule", schedule=(entry,)))
     for name in ("Europe/Nowhere", "../etc/passwd", ""):
         with pytest.raises(ConfigError, match="timezone"):

@@ -212,7 +212,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "method: schedule, schedule: [{cron: '0 7 * * mon-fri x', layer: matcher, min_replicas: 2, for_s: 1h}],",
             22,
             "forecast.schedule[0].cron",
-            "6 fields, expected are 5",
+            "6 fields, expected 5",
         ),
     ],
 )

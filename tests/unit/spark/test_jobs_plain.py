@@ -153,8 +153,8 @@ def test_durations(text: str, seconds: int) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["topk", "--window", "5"], "'5' is no duration"),
-        (["topk", "--window", "0s"], "'0s' is no duration"),
+        (["topk", "--window", "5"], "'5' is not a positive duration"),
+        (["topk", "--window", "0s"], "'0s' is not a positive duration"),
         (["series", "--follow", "--until-caught-up"], "exclude each other"),
         (["series", "--format", "parquet", "--filter", "no2 > 1"], "--filter needs"),
         (["series", "--filter", "no2 >"], "position"),
