@@ -1,47 +1,52 @@
-"""The matching engine: which subscriptions does a publication match? In reading order:
+"""The matching index, which finds the subscriptions that a publication matches.
 
-    index             the index itself: subscriptions in, publications in, hits out
-    batch             publications as they travel, checked and taken apart
-    hits              what a match returns
-    answers           hits as the columns that a matcher sends to exit points
-    answering         the compiled half of that
-    scan              the same answers without an index, slow and obvious; tests compare the two
+Python interface:
+    index             the `Index` class
+    batch             validates and decodes a batch of publications
+    hits              the result of matching a batch
+    answers           converts hits to the columns of a result message
+    memory            reusable buffers for compiled code
+    scan              a brute-force reference implementation, for tests
+    check             verifies the index's invariants, for tests
 
-    packing           reads an encoded normal form
-    outcomes          why a normal form cannot be added
-    inputs            the words in which a filter is handed to the compiled code
-    records           conjunctions as the index keeps them
-    filing            in which cluster a conjunction belongs
-    edit              adds and removes whole subscriptions
+Adding subscriptions (compiled):
+    packing           parses an encoded normal form
+    outcomes          the parser's result codes
+    inputs            the parser's output opcodes
+    records           stores and evaluates conjunctions
+    filing            chooses a conjunction's cluster
+    edit              adds and removes subscriptions
 
-    walk              reads the attributes of publications
-    entries           what the walker writes for each attribute, and why it refuses a publication
-    setting           marks what a publication's values make true
-    search            one match, from the publication's values to sorted hits
-    tiles             clusters: trees of blocks of 64 conjunctions
-    blocks            the search in a cluster for one publication
-    groups            the same for several publications at once
-    owned             leaves out hits that another matcher answers for
+Matching (compiled):
+    walk              parses publications
+    entries           the parser's value kinds and error codes
+    setting           marks the predicates that a publication makes true
+    search            the main loop
+    blocks            searches a cluster for one publication
+    groups            searches a cluster for 16 publications at once
+    owned             drops hits of key groups that another matcher owns
+    answering         writes the result columns
 
-    predicates        attributes and predicates, each kept once
-    strings           equality and order of strings
-    conditions        starts_with, ends_with, contains, like and ranges of strings
-    order             all subscriptions by client and id, always sorted
-    numbers           numbers for what is named by others and so cannot be renumbered
-    table             hash tables that grow by one bucket at a time
-    pool              blocks of memory by size
-    layout            where everything lies in the reserved memory
-    structures        numbers that describe these structures
-    memory            memory that compiled code writes to
-    machine           machine operations that numba lacks
-    check             verifies every invariant of the index
+Data structures (compiled):
+    tiles             clusters: R-trees of conjunctions with a common key
+    predicates        interned attributes and predicates
+    strings           string comparison and pattern matching
+    conditions        the encoding of string patterns and ranges
+    order             keeps subscriptions sorted by client and id
+    numbers           allocates stable ids
+    table             incrementally resized hash tables
+    pool              a compacting block allocator
+    layout            the regions of the memory mapping
+    structures        field offsets and type codes
+    machine           LLVM intrinsics that numba lacks
 
-    compiled          the decorator of all compiled functions
+Compilation:
+    compiled          the numba decorator
     entry_points      the compiled functions that Python calls
-    generate          makes `kernels.bc` of them
-    kernels           loads it
+    generate          compiles them to `kernels.bc`
+    kernels           loads `kernels.bc`
 
-`README.md` in this folder explains how matching works, with an example.
+docs/internals/matching-index.md explains the design with an example.
 """
 
 from cluster.index.answers import answer

@@ -1,17 +1,15 @@
-"""Writes the columns of an answer: what some ranges of a batch's publications have matched, as an exit point gets it.
+"""Writes the columns of a match result for an exit point.
 
-The answer's memory begins with HEAD_BYTES, and behind them the columns lie in the order of below, each with room for
-the most that it can hold; so where each begins follows from these bounds (`answers.py` computes the same).
+The output is a header of HEAD_BYTES followed by these columns, each sized for its maximum length (`answers.py` computes
+the same offsets). A run is the hits of one publication for one client.
 
-    clients        64 bits a run (a run is the hits of one publication and client)   as many as there are runs
-    publications   32 bits a publication, its place in the ranges                    as many as may come
-    notifications  32 bits a publication, how many runs it has                       as many as may come
-    lengths        32 bits a publication                                             as many as may come
-    matches        32 bits a run, how many hits it has                               as many as there are runs
-    numbers        32 bits a hit, the subscription's lower bits                      as many as there are hits
-    payload        the publications, one after the other                             the batch's bytes
-
-Publications without hits are left out, unless all that are well-formed are wanted.
+    clients        64 bits per run
+    publications   32 bits per publication: its index within the ranges
+    notifications  32 bits per publication: its number of runs
+    lengths        32 bits per publication: its size in bytes
+    matches        32 bits per run: its number of hits
+    numbers        32 bits per hit: the low bits of the subscription id
+    payload        the concatenated publications
 """
 
 from __future__ import annotations
@@ -35,13 +33,16 @@ def answer(
     wanted: int,
     target: int,
 ) -> int:
-    """Write an answer; returns how many publications it holds.
+    """Write a match result to `target`, and return the number of publications in it.
 
-    payload, lengths, words: the batch, and what `walk.walk` has written of it. found: the head of its hits, as
-    `search.match` writes it. wanted: words: 1 if all that are well-formed are wanted; the bits of a subscription that
-    are its number; how many ranges; and of each the first publication and one after the last, ascending and disjoint.
-    Writes to the head how many of the publications have hits, and how many publications, runs, hits and bytes are in
-    the columns. Where these are all bytes of the batch they are not copied.
+    The header receives the number of publications with hits, then the numbers of publications, runs, hits and payload
+    bytes written. The payload is not copied if it equals the whole batch.
+
+    Args:
+        words: The output of `walk.walk` for the batch.
+        found: The header of the hits, as written by `search.match`.
+        wanted: Words: 1 to include well-formed publications without hits; the mask of a subscription id's low bits; the
+            number of ranges; and each range's start and stop.
     """
     size = load64(words + W_SIZE)
     count = load64(words + W_COUNT)
@@ -67,13 +68,13 @@ def answer(
     written_runs = 0
     written_hits = 0
     written_bytes = 0
-    stretch = 0  # what begins here and ends at `stretch_end` is to be copied
+    stretch = 0  # the payload bytes from here to `stretch_end` have yet to be copied
     stretch_end = 0
     copied = 0
     publication = 0
     offset = 0
     run = 0
-    before = 0  # publications in the ranges before
+    before = 0  # number of publications in the previous ranges
     for index in range(range_count):
         begin = load64(ranges + 16 * index)
         end = load64(ranges + 16 * index + 8)
@@ -84,7 +85,7 @@ def answer(
             run += 1
         while publication < end:
             if shown == 0:
-                # Straight to the next with hits.
+                # Skip to the next publication with hits.
                 upcoming = end
                 if run < run_count:
                     upcoming = min(load64(runs + RUN_BYTES * run), end)

@@ -1,4 +1,4 @@
-"""Turns a batch's hits into answers: the columns that a matcher sends to exit points."""
+"""Converts a batch's hits to the result columns that a matcher sends to exit points."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from cluster.index.hits import Hits
 from cluster.index.memory import Memory, Room
 
 HEAD = 5
-"""Words of an answer before its columns (`answering.HEAD_BYTES`)."""
+"""Size of a result's header in 64-bit words (`answering.HEAD_BYTES`)."""
 
 Columns = tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes]
-"""The columns of `messages.Result`, in its order."""
+"""The columns of `messages.Result`, in field order."""
 
 NOTHING: Columns = (b"", b"", b"", b"", b"", b"", b"")
 
@@ -27,13 +27,15 @@ def answer(
     shown: bool = False,
     room: Room | None = None,
 ) -> tuple[int, Columns]:
-    """Return how many publications in these ranges of the batch have hits, and an answer's columns.
+    """Return the number of matching publications in these ranges of the batch, and the result columns.
 
-    ranges: first publication and one after the last, of each range in turn; ascending and disjoint.
-    bits:   of a subscription, which are its client's number for it; the others are the client.
-    shown:  all that are well-formed go along, not only those with hits.
-    room:   memory to work in.
-    Cost:   about a nanosecond a hit, a few a publication.
+    Takes about a nanosecond per hit and a few per publication.
+
+    Args:
+        ranges: Flattened (start, stop) pairs of publication indexes, ascending and disjoint.
+        bits: Number of low bits of a subscription id that are local to its client.
+        send_all: Whether to include well-formed publications without hits.
+        buffer: Reusable working memory.
     """
     run_count = hits.run_count
     if not run_count and not shown:
@@ -63,6 +65,6 @@ def answer(
         cut[at_matches : at_matches + 4 * clients].tobytes(),
         cut[at_numbers : at_numbers + 4 * numbers].tobytes(),
         cut[at_lengths : at_lengths + 4 * written].tobytes(),
-        # All of it has not been copied.
+        # The kernel skips the copy if the result contains the whole payload.
         payload if octets == size else cut[at_payload : at_payload + octets].tobytes(),
     )

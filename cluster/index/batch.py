@@ -1,8 +1,8 @@
-"""A batch of publications as they travel: concatenated msgpack maps and their lengths.
+"""Validates and decodes a batch of publications, given as concatenated msgpack maps and their lengths.
 
-Every publication is checked here, once: a map of string -> bool | int (64 bits, signed or unsigned) | finite float |
-string | nil, within the limits. A refused one matches nothing, and `rejected` says why, for the publisher's
-eyes. Where a map names an attribute twice the last value counts, as in every msgpack decoder that builds a map.
+A valid publication maps strings to booleans, 64-bit integers, finite floats, strings or nil, within the size limits. An
+invalid one matches nothing, and `rejected` holds the reason for its publisher. If a name is repeated, the last value
+wins.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """What one publication may hold; sizes are bytes of UTF-8."""
+    """Size limits for one publication. Sizes are in UTF-8 bytes."""
 
     attributes_max: int = 256
     name_bytes_max: int = 256
@@ -49,44 +49,42 @@ class BatchLimits:
 
 
 DEFAULT_BATCH_LIMITS = BatchLimits()
-_COUNTED_FROM = 1 << 16  # bytes; below, memory for as many attributes as there can be costs less than counting them
+_COUNTED_FROM = 1 << 16  # payload bytes; for smaller batches, allocating for the worst case beats counting attributes
 
 
 class DecodedBatch:
-    """Publications, checked and taken apart.
-
-    count:    publications, the refused ones included.
-    rejected: (place in the batch, reason) of each refused publication, ascending.
-    lengths, payload: as given.
-    at:       where what `walk.walk` has written lies in memory; valid as long as this object lives.
-    """
+    """A validated and decoded batch of publications."""
 
     __slots__ = ("_memory", "at", "count", "lengths", "payload", "rejected")
 
     def __init__(
         self, lengths: bytes, payload: bytes, limits: BatchLimits = DEFAULT_BATCH_LIMITS, room: Room | None = None
     ) -> None:
-        """Check the publications.
+        """Validate and decode the publications.
 
-        lengths: bytes of each publication, little-endian 32 bits each.
-        payload: their msgpack, one after the other.
-        room:    where it may keep what it finds; then it is good until the next one is made there.
-        Raises ValueError when the lengths do not add up to the payload: that is our sender's mistake, not a
-        publisher's.
+        Args:
+            lengths: The size of each publication, as little-endian uint32.
+            payload: The concatenated msgpack maps.
+            buffer: Reusable memory for the decoded form. The batch is then valid only until the buffer's next use.
+
+        Raises:
+            ValueError: The lengths do not add up to the payload, which is a bug in the sending slice.
         """
         if len(lengths) % 4:
             raise ValueError(f"lengths must hold 4 bytes a publication, got {len(lengths)} bytes")
         self.lengths = lengths
         self.payload = payload
         self.count = count = len(lengths) // 4
+        """Number of publications, including rejected ones."""
         size = len(payload)
         attributes = size // 3 + 1  # an attribute takes at least three bytes
         if size > _COUNTED_FROM:
             attributes = kernels.count_attributes(payload, size, lengths, count, limits.attributes_max)
-        # Two words, starts (count + 1), reasons and places (count each), then four words an attribute.
+        # The header, the starts (count + 1), the reasons and name positions (count each), and four words per attribute.
         words = 3 * count + 3 + 4 * max(attributes, 0)
         memory = self._memory = Memory(words) if room is None else room.take(words)
         self.at = memory.at
+        """The address of the output of `walk.walk`, valid while this object is alive."""
         refused = kernels.walk(
             payload,
             size if attributes >= 0 else -1,
@@ -98,8 +96,9 @@ class DecodedBatch:
         if refused < 0:
             raise ValueError(f"the lengths of {count} publications do not add up to {size} bytes")
         self.rejected: list[tuple[int, str]] = []
+        """(index in the batch, reason) for each invalid publication, in order."""
         if refused:
-            # A publisher's mistake is mostly one mistake: its text is made once and not thousands of times.
+            # A faulty publisher usually repeats the same mistake, so format each message only once.
             texts: dict[tuple[int, bytes], str] = {}
             places = memory.words[2 * count + 3 : 3 * count + 3].tolist()
             for index, reason in enumerate(self._reasons()):
@@ -119,7 +118,7 @@ class DecodedBatch:
         return cls(lengths.tobytes(), b"".join(packed))
 
     def publications(self) -> list[dict[str, bool | int | float | str | None] | None]:
-        """Decode the publications by msgpack's own decoder; None stands for a refused one."""
+        """Decode the publications with the msgpack library. Rejected publications are None."""
         decoded: list[dict[str, bool | int | float | str | None] | None] = []
         at = 0
         for length, reason in zip(np.frombuffer(self.lengths, np.uint32).tolist(), self._reasons(), strict=True):
@@ -129,7 +128,7 @@ class DecodedBatch:
         return decoded
 
     def _reasons(self) -> list[int]:
-        """Return a number for each publication, 0 for an accepted one."""
+        """Return each publication's rejection code, or 0 if it is valid."""
         return self._memory.words[self.count + 3 : 2 * self.count + 3].tolist()
 
     def _reason(self, reason: int, name: bytes, limits: BatchLimits) -> str:

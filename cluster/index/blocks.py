@@ -1,4 +1,4 @@
-"""The search in a cluster's blocks, and the bits that hits leave."""
+"""Searches a cluster's tree for one publication, and sets a bit for each matching subscription."""
 
 from __future__ import annotations
 
@@ -45,15 +45,16 @@ from cluster.index.machine import (
 from cluster.index.structures import B_CAPACITY, B_COUNT, B_ITEMS, B_RESIDUE, CODES_BYTES, FAN
 
 _DENSE = 16
-"""Hits in a leaf times this above the leaves of the order: reading all bits costs less than marking.
+"""If a leaf's hits times this exceed the number of order leaves, scanning the whole bitmap beats tracking leaves.
 
-With 48, geofence spent 40 % of its time reading 400 leaves for 20 hits (100,000 subscriptions, AMD EPYC)."""
-_WHOLE_COLUMNS_MAX = 6  # with more columns hardly ever does a whole block hold
+With 48, the geofence workload spent 40 % of its time scanning 400 leaves for 20 hits.
+"""
+_WHOLE_COLUMNS_MAX = 6  # with more columns, a whole block almost never matches
 
 
 @compiled
 def hit(m: int, slot: int, conjunction: int) -> None:
-    """Set the bit of a conjunction's subscription and touch its leaf."""
+    """Set the hit bit of a conjunction's subscription, and flag its leaf in the order as touched."""
     position = load32(m + C_POSITION + 4 * conjunction)
     word = m + O_BITS + BITS_STEP * slot + 8 * (position >> 6)
     store64(word, load64(word) | 1 << (position & 63))
@@ -62,7 +63,7 @@ def hit(m: int, slot: int, conjunction: int) -> None:
 
 @compiled
 def _hit_many(m: int, slot: int, items: int, mask: int, count: int) -> None:
-    """Set the bits of many conjunctions of a leaf; their leaves are not touched, as all will be read."""
+    """Set the hit bits of a leaf's entries in `mask`, without the touched flags, which a full scan does not need."""
     bits = m + O_BITS + BITS_STEP * slot
     if count_bits(mask) == count:
         for place in range(count):
@@ -79,7 +80,7 @@ def _hit_many(m: int, slot: int, items: int, mask: int, count: int) -> None:
 
 @compiled
 def _at_most(at: int, count: int, value: float) -> int:
-    """Return which of `count` doubles are <= the value; bits from `count` on are arbitrary."""
+    """Return a bitmask of which of `count` doubles are <= the value. Higher bits are undefined."""
     if count > 32:
         return less_equal_64(at, value)
     if count > 16:
@@ -91,7 +92,7 @@ def _at_most(at: int, count: int, value: float) -> int:
 
 @compiled
 def _at_least(at: int, count: int, value: float) -> int:
-    """Return which of `count` doubles are >= the value; bits from `count` on are arbitrary."""
+    """Return a bitmask of which of `count` doubles are >= the value. Higher bits are undefined."""
     if count > 32:
         return greater_equal_64(at, value)
     if count > 16:
@@ -103,9 +104,9 @@ def _at_least(at: int, count: int, value: float) -> int:
 
 @compiled
 def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> int:
-    """Return which of the entries in the mask hold, in a leaf of 64.
+    """Narrow `mask` to the entries of a 64-entry leaf whose bounds contain the values in S_VALUES.
 
-    By their codes, and by their bounds where the codes are equal.
+    Compares the one-byte codes first, and the exact bounds only where a code is equal.
     """
     ranges = tiles.codes_at(leaf)
     codes = ranges + 16 * columns
@@ -114,7 +115,7 @@ def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> in
         value = load_double(m + S_VALUES + 8 * column)
         code = tiles.code_of(value, load_double(ranges), load_double(ranges + 8))
         equal = bytes_equal(codes, code)
-        # LOWER: below or equal; UPPER: not below. Without a branch, which would be guessed wrong half the time.
+        # Invert the comparison for UPPER columns without a branch, which would be mispredicted half the time.
         mask &= (bytes_below(codes, code) ^ -(load64(words + 8 * column) & 1)) | equal
         unsure |= equal
         if mask == 0:
@@ -138,9 +139,12 @@ def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> in
 
 @compiled
 def search_leaf(m: int, slot: int, leaf: int, words: int, columns: int, whole: bool, payload: int) -> int:
-    """Hit the entries of a leaf that hold for the values in S_VALUES; returns how many.
+    """Record a hit for each entry of a leaf that matches the values in S_VALUES, and return the number of hits.
 
-    leaf: address. words: address of the key's columns. whole: all bounds are known to hold.
+    Args:
+        leaf: The leaf's address.
+        words: The address of the cluster key's columns.
+        whole: Whether all the leaf's bounds are already known to match.
     """
     count = load32(leaf + B_COUNT)
     capacity = load32(leaf + B_CAPACITY)
@@ -177,11 +181,11 @@ def search_leaf(m: int, slot: int, leaf: int, words: int, columns: int, whole: b
 
 @compiled
 def _verify(m: int, slot: int, items: int, guards: int, mask: int, payload: int) -> int:
-    """Hit the entries whose records hold; returns how many."""
+    """Evaluate the full records of the entries in `mask`. Record a hit for each match, and return their number."""
     stamp = load64(m + H_STAMP)
     checked = 0
     held = 0
-    rest = mask & (mask - 1)  # all but the first, which is looked at now
+    rest = mask & (mask - 1)  # prefetch all but the first entry, which is needed at once
     while rest:
         place = lowest_bit(rest)
         rest &= rest - 1
@@ -203,7 +207,7 @@ def _verify(m: int, slot: int, items: int, guards: int, mask: int, payload: int)
 
 @compiled
 def children(m: int, node: int, words: int, columns: int) -> tuple[int, int]:
-    """Return which children of a node may have entries that hold for the values in S_VALUES, and which hold whole."""
+    """Return two bitmasks of a node's children: those that may match S_VALUES, and those that match entirely."""
     count = load32(node + B_COUNT)
     capacity = load32(node + B_CAPACITY)
     some = -1 if count == FAN else (1 << count) - 1
@@ -227,7 +231,7 @@ def children(m: int, node: int, words: int, columns: int) -> tuple[int, int]:
 
 @compiled
 def prefetch_block(m: int, block: int) -> None:
-    """Ask for the beginning of a block and, as it may be a leaf, for its codes."""
+    """Prefetch a block's header and, in case it is a leaf, its codes."""
     codes = tiles.codes_at(0)
     prefetch(m + block)
     prefetch(m + block + 64)
@@ -237,7 +241,7 @@ def prefetch_block(m: int, block: int) -> None:
 
 @compiled
 def prefetch_leaf(m: int, leaf: int, columns: int) -> None:
-    """Ask for what is looked at in a leaf of 64: its entries, and the ranges and codes of its bounds."""
+    """Prefetch the entries and codes of a 64-entry leaf."""
     for line in range(0, B_ITEMS + 4 * FAN, 64):
         prefetch(m + leaf + line)
     codes = m + tiles.codes_at(leaf)
@@ -247,8 +251,8 @@ def prefetch_leaf(m: int, leaf: int, columns: int) -> None:
 
 @compiled
 def search_tree(m: int, slot: int, root: int, height: int, words: int, columns: int, payload: int) -> int:
-    """Search below a node; returns hits."""
-    # A stack word: the block's ref, and in its low bits the height << 1 | whole.
+    """Search the tree under `root` for the values in S_VALUES, and return the number of hits."""
+    # Each stack entry is a block's ref, with `height << 1 | whole` in its low bits.
     stack = m + S_STACK
     store64(stack, root | height << 1)
     depth = 1

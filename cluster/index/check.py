@@ -1,4 +1,4 @@
-"""Every invariant of the index, verified by plain Python that reads the mapping; shares no code with the kernels."""
+"""Verifies the index's invariants by reading its memory in plain Python, independently of the compiled code."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _FREED = 0xFFFFFFFF
 
 
 def check(index: Index) -> None:
-    """Verify every invariant. Raises AssertionError."""
+    """Verify every invariant of an index, or raise AssertionError. Slow; intended for tests."""
     _Checker(index).run()
 
 
@@ -57,7 +57,7 @@ class _Checker:
     def __init__(self, index: Index) -> None:
         self._index = index
         self._map = index._map
-        self._blocks: dict[int, int] = {}  # ref -> the cell that must own it
+        self._blocks: dict[int, int] = {}  # block ref -> the cell that points to it
         self._predicate_uses: dict[int, int] = {}
         self._attribute_uses: dict[int, int] = {}
         self._columns: dict[int, set[tuple[int, float]]] = {}  # conjunction -> (column word, bound)
@@ -84,7 +84,7 @@ class _Checker:
         return float(struct.unpack_from("<d", self._map, place)[0])
 
     def _own(self, cell: int) -> int:
-        """Return the ref in a cell, noting that the cell owns it."""
+        """Return the block ref stored in a cell, checking that the block has no other owner."""
         ref = self._get(cell)
         assert ref >= at.POOL, f"cell {cell:#x} holds no block"
         assert ref not in self._blocks, f"block {ref:#x} has two owners"
@@ -93,7 +93,7 @@ class _Checker:
         return ref
 
     def _table(self, cell: int, heads: int, nexts: int, hashes: int) -> list[int]:
-        """Return the items of a hash table, each checked to be in its bucket."""
+        """Return the items of a hash table, checking that each is in the right bucket."""
         buckets = self._get(cell)
         items = []
         for bucket in range(buckets):
@@ -228,7 +228,7 @@ class _Checker:
     def _check_block(
         self, block: int, parent: int, cluster: int, height: int, words: list[int]
     ) -> tuple[list[int], list[tuple[float, float]]]:
-        """Return a block's conjunctions and its least and greatest bound by column."""
+        """Check a subtree, and return its conjunctions and its minimum and maximum bound per column."""
         count = self._get32(block + B_COUNT)
         capacity = self._get32(block + B_CAPACITY)
         assert 1 <= count <= capacity, f"block {block:#x} holds {count} of {capacity}"
@@ -276,7 +276,7 @@ class _Checker:
         ]
 
     def _check_codes(self, leaf: int, columns: int, count: int) -> None:
-        """Check that the codes of a leaf of 64 are in the order of the bounds, and are what a value would get."""
+        """Check that the codes of a 64-entry leaf are the correctly quantised bounds."""
         ranges = leaf + B_ITEMS + 512
         for column in range(columns):
             start, scale = self._double(ranges + 16 * column), self._double(ranges + 16 * column + 8)

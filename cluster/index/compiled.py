@@ -1,4 +1,4 @@
-"""The one decorator of the compiled code."""
+"""The numba decorator used by all compiled functions of the index."""
 
 from __future__ import annotations
 
@@ -7,4 +7,4 @@ from typing import Any
 from numba import njit
 
 compiled: Any = njit(nogil=True, error_model="numpy", no_cpython_wrapper=True, no_cfunc_wrapper=True)
-"""Compile on first use, into whichever entry point uses it (`kernels.py`)."""
+"""Compiles a function lazily, when `generate.py` compiles an entry point that calls it."""

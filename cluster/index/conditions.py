@@ -1,16 +1,14 @@
-"""Conditions on strings, packed: starts_with, ends_with, contains, like and ranges.
+"""The binary encoding of string conditions: starts_with, ends_with, contains, like and ranges.
 
-`packing.py` writes a condition as bytes that `strings.holds` evaluates:
+`packing.py` writes it and `strings.holds` evaluates it:
 
-    byte 0       operator
-    RANGE        byte 1: flags; bytes 8..15: length of the low bound; then low, high
-    others       bytes 4..7: number of pieces; then per piece 8 bytes (length in elements | wild << 31), and
-                 the elements as 16-bit numbers: a byte, or ANY_ONE for one character; then, for pieces
-                 without ANY_ONE, their failure table for Knuth, Morris and Pratt's search, 16 bits an element
+    byte 0       RANGE or PIECES
+    RANGE        byte 1: flags; bytes 8..15: length of the low bound; then the low and the high bound
+    PIECES       bytes 4..7: number of pieces. Each piece has 8 bytes (element count | has wildcard << 31), its 16-bit
+                 elements (a byte, or ANY_ONE), and, if it has no wildcard, a 16-bit Knuth-Morris-Pratt failure table
 
-starts_with x is like `x%`, and so on: a pattern is its pieces between `%`. As in patterns.py the leftmost place of each
-piece is the best. Bytes of UTF-8 compare like code points, and a piece's first byte never equals a
-continuation byte, so that places found in bytes are places in characters; ANY_ONE takes one whole character.
+Every pattern is treated as a LIKE pattern, split at `%` into pieces that are matched leftmost first. Matching UTF-8
+bytes is equivalent to matching characters, because ANY_ONE consumes a whole character.
 """
 
 from __future__ import annotations

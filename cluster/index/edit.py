@@ -1,4 +1,4 @@
-"""Adding and removing whole subscriptions."""
+"""Adds subscriptions to the index and removes them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _hash_id(subscription: int) -> int:
 
 @compiled
 def find(m: int, subscription: int) -> int:
-    """Return a subscription's first conjunction, or 0."""
+    """Return the id of a subscription's first conjunction, or 0 if the subscription does not exist."""
     conjunction = table.first(m, H_ID_BUCKETS, C_HEADS, _hash_id(subscription))
     while conjunction:
         if load64(m + O_SUBSCRIPTION + 8 * load32(m + C_POSITION + 4 * conjunction)) == subscription:
@@ -44,7 +44,7 @@ def find(m: int, subscription: int) -> int:
 
 @compiled
 def remove(m: int, subscription: int) -> bool:
-    """Remove a subscription; tell whether it was there."""
+    """Remove a subscription, and return whether it existed."""
     first = find(m, subscription)
     if first == 0:
         return False
@@ -59,7 +59,7 @@ def remove(m: int, subscription: int) -> bool:
         records.destroy(m, conjunction)
         last = load64(m + H_CONJUNCTIONS)
         if last != conjunction:
-            # The last conjunction takes the number; if it is a sibling yet to be removed, that is where to go on.
+            # Move the last conjunction into the freed id. If it is the next one to remove, continue there.
             _renumber(m, last, conjunction, following)
             if following == last:
                 following = conjunction
@@ -70,9 +70,9 @@ def remove(m: int, subscription: int) -> bool:
 
 @compiled
 def _renumber(m: int, old: int, new: int, leaving: int) -> None:
-    """Give a conjunction another number.
+    """Change a conjunction's id from `old` to `new`, updating all references.
 
-    leaving: the rest of the chain that is being removed, no longer in the order.
+    `leaving` is the rest of the conjunction chain being removed, whose subscription is no longer in the order.
     """
     store32(m + C_POSITION + 4 * new, load32(m + C_POSITION + 4 * old))
     store32(m + C_SIBLING + 4 * new, load32(m + C_SIBLING + 4 * old))
@@ -101,7 +101,7 @@ def _renumber(m: int, old: int, new: int, leaving: int) -> None:
 
 @compiled
 def add(m: int, subscription: int, client: int) -> None:
-    """Add a subscription whose packed normal form is in S_INPUT, or replace the one with this id."""
+    """Add or replace a subscription, whose packed normal form is in S_INPUT."""
     at = m + S_INPUT
     conjunctions = load64(at)
     at += 8

@@ -1,13 +1,13 @@
-"""What the walker says of a publication's attributes, and why it refuses one; `walk.py` has an entry's four words."""
+"""The value kinds and rejection codes that the publication parser (`walk.py`) produces."""
 
 from __future__ import annotations
 
 ENTRY_BYTES = 32
 
-# Kinds of value in word 1. WHOLE is an integer >= 0, NEGATIVE one below; the index compares them exactly by that.
+# Value kinds. WHOLE is an integer >= 0 and NEGATIVE one below 0, which together cover int64 and uint64.
 NIL, BOOLEAN, WHOLE, NEGATIVE, DOUBLE, TEXT = 0, 1, 2, 3, 4, 5
 
-# Why a publication is refused; the texts are in batch.py.
+# Rejection codes. `batch.py` has the corresponding messages.
 (
     ACCEPTED,
     TRUNCATED,

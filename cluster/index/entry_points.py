@@ -1,6 +1,6 @@
-"""The functions that Python calls, as they are written; `generate.py` compiles them, `kernels.py` loads the result.
+"""The compiled functions that Python calls. `generate.py` compiles them, and `kernels.py` loads the result.
 
-Each takes and returns 64-bit integers only, addresses among them.
+All arguments and results are 64-bit integers or addresses.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from cluster.index.layout import (
 )
 from cluster.index.outcomes import PACKED
 
-# Conjunctions that a sweep looks at in passing.
+# Number of conjunctions whose cluster choice is re-evaluated during each add and each match call.
 _SWEPT_PER_ADD = 2
 _SWEPT_PER_MATCH = 32
 

@@ -1,22 +1,16 @@
-"""Which cluster a conjunction belongs in, by estimated cost; learned from the publications seen.
+"""Files each conjunction in the cluster with the lowest estimated matching cost.
 
-The choices:
+    FULL    the cluster key has all the conjunction's predicates and range columns. A cluster visit has a fixed
+            cost, so this pays off when many conjunctions (siblings) share the key
+    ONE_*   the key is only the most selective predicate or range, and the rest is verified from the record
+    REST    without predicates or ranges, the key is an attribute's presence, or the cluster is always visited
 
-    FULL    the key holds all predicates and all ranges (as columns) of the conjunction. Visiting a cluster costs the
-            same for few entries as for many, so this pays where many conjunctions have such a key in common (siblings).
-    ONE     the key is the most selective predicate or range alone; the rest is verified from the record.
-    REST    the conjunction has neither predicates nor ranges: it is found by an attribute's presence, or looked at for
-            every publication.
+The cost constants are nanoseconds per publication, and only need to be right within a factor of two.
 
-Costs are in nanoseconds a publication, measured on one core: a visit of a cluster about 40, an entry compared
-in a block about 0.5, a conjunction verified about 15. They need only be right within a factor of two.
-
-A predicate's selectivity is the share of the weighted publications that made it true, a range's the share of
-a sorted sample of its attribute's values. Before publications have come, bounds of other filters stand for
-values, and the number of an attribute's known values for their frequency. As both are guesses, and as
-siblings come later, a sweep looks at every conjunction again when publications or conjunctions have
-multiplied, or when verifying has become much more frequent; a few conjunctions at a time, beside the work at
-hand (`sweep`).
+A predicate's selectivity is the decayed fraction of publications that made it true. A range's comes from a sample of
+its attribute's values, seeded with filter bounds until publications arrive. An incremental `sweep` re-evaluates all
+conjunctions when the publication or conjunction count has multiplied, or when verifications have become much more
+frequent.
 """
 
 from __future__ import annotations
@@ -88,22 +82,22 @@ _VISIT_NS = 40.0
 _COMPARE_NS = 0.15
 _VERIFY_NS = 40.0
 _SIBLINGS_MIN = 24
-_MOVE_BELOW = 0.6  # a sweep moves a conjunction when the new cost is below this share of the old one
-_PRIOR = 16.0  # weight of the guesses, in publications
+_MOVE_BELOW = 0.6  # a sweep moves a conjunction if the new cost is below this fraction of the old
+_PRIOR = 16.0  # weight of the initial selectivity estimates, in publications
 _COUNTERS = 1 << 18
-_PLANNED_MAX = 8  # predicates and ranges of a conjunction that are considered
+_PLANNED_MAX = 8  # maximum predicates, and maximum ranges, considered per conjunction
 _INFINITY = float("inf")
 
-# A sample: word 1 the number of values, then up to 64 doubles, ascending.
+# An attribute's value sample: word 1 is the count, followed by up to 64 sorted doubles.
 SAMPLE = 64
 _SAMPLE_VALUES = 16
 _SAMPLE_FROM_USES = 16
 
-# The plan of the conjunction at hand, in S_PLAN.
+# Field offsets in S_PLAN, which describes the conjunction being filed.
 _N_PREDICATES, _N_RANGES, _N_OTHERS, _OTHER_ATTRIBUTE, _SIGNATURE = 0, 8, 16, 24, 32
 _BEST, _BEST_INDEX, _BEST_COST = 40, 48, 56
-_PREDICATES = 64  # pairs: predicate, share
-_RANGES = _PREDICATES + 16 * _PLANNED_MAX  # fours: attribute, low, high, share
+_PREDICATES = 64  # array of (predicate, selectivity)
+_RANGES = _PREDICATES + 16 * _PLANNED_MAX  # array of (attribute, low, high, selectivity)
 _BYTES_RANGE = 32
 
 FULL, ONE_PREDICATE, ONE_RANGE, REST = 0, 1, 2, 3
@@ -141,7 +135,7 @@ def predicate_share(m: int, predicate: int) -> float:
 
 @compiled
 def add_to_sample(m: int, attribute: int, value: float) -> None:
-    """Put a value into an attribute's sample, in place of a random one when it is full."""
+    """Insert a value into an attribute's sorted sample, replacing a random value if the sample is full."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
     count = load64(m + sample + 8)
     start = m + sample + _SAMPLE_VALUES
@@ -163,7 +157,7 @@ def add_to_sample(m: int, attribute: int, value: float) -> None:
 
 @compiled
 def _rank(m: int, sample: int, value: float) -> float:
-    """Return the share of a sample below a value, interpolated."""
+    """Return the interpolated fraction of a sample's values that are below `value`."""
     count = load64(m + sample + 8)
     start = m + sample + _SAMPLE_VALUES
     low = 0
@@ -196,7 +190,7 @@ def range_share(m: int, attribute: int, low: float, high: float) -> float:
 
 @compiled
 def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
-    """Let a filter's bounds stand for values as long as there are few publications."""
+    """Seed an attribute's sample with a filter's bounds, until enough publications have been seen."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
     if sample == 0:
         if load32(m + A_USES + 4 * attribute) < _SAMPLE_FROM_USES:
@@ -213,7 +207,7 @@ def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
 
 @compiled
 def _plan(m: int, record: int) -> None:
-    """Take a record apart into the plan and compute its signature."""
+    """Extract a record's predicates and ranges into S_PLAN, and hash them into a signature."""
     plan = m + S_PLAN
     predicates = 0
     ranges = 0
@@ -256,13 +250,13 @@ def _plan(m: int, record: int) -> None:
 
 @compiled
 def _counter(m: int) -> int:
-    """Return the address of the counter of the planned conjunction's signature."""
+    """Return the address of the count of conjunctions that have the signature in S_PLAN."""
     return m + COUNTERS + 4 * (load64(m + S_PLAN + _SIGNATURE) & (_COUNTERS - 1))
 
 
 @compiled
 def _best_predicate(m: int) -> int:
-    """Return the place in the plan of the most selective predicate; a later one must be clearly better."""
+    """Return the index in S_PLAN of the most selective predicate, preferring earlier ones unless clearly worse."""
     best = 0
     for index in range(1, load64(m + S_PLAN + _N_PREDICATES)):
         share = load_double(m + S_PLAN + _PREDICATES + 16 * index + 8)
@@ -273,7 +267,7 @@ def _best_predicate(m: int) -> int:
 
 @compiled
 def _full_cost(m: int) -> float:
-    """Return the cost of FULL with as many siblings as are counted."""
+    """Estimate the cost of the FULL choice for the conjunction in S_PLAN, given its current sibling count."""
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -322,7 +316,7 @@ def _one_range_cost(m: int, index: int) -> float:
 
 @compiled
 def _choose(m: int) -> None:
-    """Write the best choice for the planned conjunction into the plan."""
+    """Choose the cheapest way to file the conjunction in S_PLAN, and store the choice there."""
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -353,7 +347,7 @@ def _choose(m: int) -> None:
 
 @compiled
 def _put_range(m: int, index: int, columns: int) -> int:
-    """Append a planned range's columns to the key and its bounds to S_VALUES; returns the number of columns."""
+    """Append a range's columns to S_KEY and its bounds to S_VALUES, and return the new column count."""
     key = m + S_KEY
     start = key + KEY_WORDS + 8 * load32(key + KEY_COUNTS + 4)
     place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
@@ -373,8 +367,8 @@ def _put_range(m: int, index: int, columns: int) -> int:
 def _make_key(m: int) -> int:
     """Write the chosen cluster's key to S_KEY and the entry's bounds to S_VALUES.
 
-    Returns the entry's guard << 1 | residue. The guard is a place in LIVE that the publication must have
-    marked: the next best equality, or the presence of an attribute; 0 is always marked.
+    Returns `guard << 1 | has_residue`. The guard is an index into LIVE that is tested before verifying the record: the
+    next most selective equality, an attribute's presence, or 0 (always true).
     """
     plan = m + S_PLAN
     key = m + S_KEY
@@ -436,7 +430,7 @@ def _make_key(m: int) -> int:
 
 @compiled
 def file(m: int, conjunction: int) -> None:
-    """Put a new conjunction, which has its record, into a cluster."""
+    """Insert a new conjunction into its best cluster. Its record must already exist."""
     record = load64(m + C_RECORD + 8 * conjunction)
     _plan(m, record)
     for index in range(load64(m + S_PLAN + _N_RANGES)):
@@ -457,7 +451,7 @@ def _enter(m: int, conjunction: int) -> None:
 
 @compiled
 def unfile(m: int, conjunction: int) -> None:
-    """Take a conjunction out of its cluster and of the count of its siblings."""
+    """Remove a conjunction from its cluster, and decrement its sibling count."""
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     at = _counter(m)
     store32(at, load32(at) - 1)
@@ -466,7 +460,7 @@ def unfile(m: int, conjunction: int) -> None:
 
 @compiled
 def _present_cost(m: int, cluster: int) -> float:
-    """Return the planned conjunction's cost in the cluster where it is."""
+    """Estimate the cost of the conjunction in S_PLAN in its current cluster."""
     plan = m + S_PLAN
     key = load64(m + K_KEY + 8 * cluster)
     columns = tiles.key_columns(m, key)
@@ -534,9 +528,9 @@ def _sweep_is_due(m: int) -> bool:
 
 @compiled
 def sweep(m: int, steps: int) -> bool:
-    """Look at up to `steps` conjunctions again, when a sweep is under way or due.
+    """Re-evaluate the cluster choice of up to `steps` conjunctions, if a sweep is due or in progress.
 
-    Tells whether one is still under way.
+    Returns whether the sweep has more to do.
     """
     at = load64(m + H_SWEEP)
     if at == 0:

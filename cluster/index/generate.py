@@ -1,15 +1,12 @@
-"""Compile the entry points (`entry_points.py`) to `kernels.bc`, LLVM's code for any 64-bit processor.
+"""Compile the index's entry points to `kernels.bc`, portable LLVM bitcode for 64-bit processors.
 
     uv run --isolated --no-project -p 3.11 --with numba==0.61.2,msgpack,msgspec python -m cluster.index.generate
 
-It takes a minute or two on x86-64 Linux, the same sources give the same file, and a test fails where the file is older
-than the sources. Comments, docstrings and layout are no part of the sources.
+This takes a few minutes on x86-64 Linux, and is reproducible. The bitcode contains a digest of its sources, ignoring
+comments, docstrings and whitespace, and a test fails if the digest is out of date.
 
-LLVM reads what older versions of it have written, never what newer ones have. So this old numba makes the file: what it
-writes, llvmlite 0.44 and all later ones read. `kernels.py` turns the file into the code of the processor at hand.
-
-What numba makes of a function has a convention of its own (a place for the result, one for an exception, a status); a
-few instructions around it make it a plain C function of 64-bit integers.
+LLVM reads only bitcode from the same or older versions. This old numba is used so that llvmlite 0.44 and later can load
+the file. Each entry point is wrapped in a plain C function, to hide numba's calling convention.
 """
 
 from __future__ import annotations
@@ -32,19 +29,19 @@ from cluster.index.kernels import BITCODE
 from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
 
 COMMAND = (
-    "uv run --isolated --no-project -p 3.11 --with numba==0.61.2,msgpack,msgspec "  # one Python, as code differs by it
-    "python -m cluster.index.generate"
+    # the bytecode, and so the output, depends on the Python version
+    "uv run --isolated --no-project -p 3.11 --with numba==0.61.2,msgpack,msgspec python -m cluster.index.generate"
 )
 LLVM = 15
 PROCESSOR = "haswell"
-"""The code is optimised for this processor's vectors, and holds no instruction of its own."""
+"""The processor whose vector width the optimiser targets. The bitcode has no processor-specific instructions."""
 _FOLDER = Path(__file__).parent
 _PACKAGE = "cluster.index"
 _LAYOUT = (tokenize.COMMENT, tokenize.NL, tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT, tokenize.ENCODING)
 
 
 def sources() -> list[str]:
-    """Return the modules of this folder that the entry points use, by name."""
+    """Return the names of the modules in this package that the entry points import, directly or indirectly."""
     found: set[str] = set()
     waiting = ["entry_points"]
     while waiting:
@@ -61,16 +58,16 @@ def sources() -> list[str]:
 
 
 def digest() -> str:
-    """Return the digest of all that the compiled code is made from."""
-    kinds = (ANY_KIND, BOOL, NUMBER, STRING)  # all that it takes from elsewhere
+    """Return a hash of the source code that `kernels.bc` is compiled from."""
+    kinds = (ANY_KIND, BOOL, NUMBER, STRING)  # the only constants imported from other packages
     text = [f"{name}\n{_without_comments((_FOLDER / f'{name}.py').read_text(encoding='utf-8'))}" for name in sources()]
     return hashlib.sha256("\n".join([str(kinds), *text]).encode()).hexdigest()
 
 
 def _without_comments(source: str) -> str:
-    """Return the words of a module, one a line, without comments, docstrings and blank lines."""
+    """Return a module's tokens, one per line, without comments and docstrings."""
     words: list[str] = []
-    begins = True  # a statement
+    begins = True  # whether the next token starts a statement
     for token in tokenize.generate_tokens(io.StringIO(source).readline):
         if token.type in _LAYOUT:
             begins = begins or token.type in (tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT)
@@ -84,7 +81,7 @@ def _without_comments(source: str) -> str:
 
 
 def generate() -> bytes:
-    """Compile the entry points; return LLVM's code of all of them as bitcode, which names the digest of its sources."""
+    """Compile the entry points into one bitcode module, whose source file name is the digest of the sources."""
     # numba reads these when it is imported.
     os.environ.update(NUMBA_CPU_NAME=PROCESSOR, NUMBA_CPU_FEATURES="")
     from cluster.index.entry_points import ENTRY_POINTS
@@ -105,7 +102,7 @@ def generate() -> bytes:
 
 
 def optimised(module: Any) -> bytes:
-    """Optimise across the entry points, whose shared functions nobody else calls; return the bitcode."""
+    """Run LLVM's optimiser on the linked module, and return its bitcode."""
     target = binding.Target.from_triple(module.triple).create_target_machine(cpu=PROCESSOR, opt=3)
     passes = binding.create_pass_builder(target, binding.create_pipeline_tuning_options(speed_level=3))
     passes.getModulePassManager().run(module, passes)
@@ -114,7 +111,7 @@ def optimised(module: Any) -> bytes:
 
 
 def _compiled(function: Callable[..., int]) -> tuple[str, str]:
-    """Return numba's code of a function, and that of the plain function around it."""
+    """Return the LLVM IR of a function compiled by numba, and the IR of its C wrapper."""
     from numba import njit, types
 
     compiled = njit(nogil=True, error_model="numpy", no_cpython_wrapper=True, no_cfunc_wrapper=True)(function)
@@ -125,22 +122,19 @@ def _compiled(function: Callable[..., int]) -> tuple[str, str]:
 
 
 def simplified(code: str) -> str:
-    """Shorten the names in numba's code, and leave out what it would raise.
-
-    Nobody reads these exceptions, and they hold the path of the sources on this machine.
-    """
+    """Shorten the symbol names in numba's IR, and remove its pickled exceptions, which contain local file paths."""
     kept = [line for line in code.splitlines() if not line.startswith("@.const.pickle")]
     code = re.sub(r"@\.const\.pickle[\w.]+", "null", "\n".join(kept))
     return re.sub(r"_ZN(\w+?)B\d+v(\d+)B\w+", _short, code)
 
 
 def _short(name: re.Match[str]) -> str:
-    """Return a function's module, name and number, of a name that holds its types and compiler flags as well."""
+    """Reduce a mangled symbol to its module, function name and number."""
     return re.sub(r"\d+", ".", name[1]).removeprefix(".cluster.index.") + f".{name[2]}"
 
 
 def _plain(function: Callable[..., int], native: str) -> str:
-    """Return a function of the same name that calls numba's. Where that fails, the index is full: the process ends."""
+    """Return the IR of a C wrapper for a numba function. An exception (the index is full) aborts the process."""
     count = function.__code__.co_argcount
     word, status, exception = ir.IntType(64), ir.IntType(32), ir.IntType(8).as_pointer()
     module = ir.Module()
@@ -158,7 +152,7 @@ def _plain(function: Callable[..., int], native: str) -> str:
 
 
 def main() -> None:
-    """Write the file anew."""
+    """Regenerate `kernels.bc`."""
     if binding.llvm_version_info[0] != LLVM or platform.machine() != "x86_64":
         sys.exit(f"the file is made on x86-64, with LLVM {LLVM}, which all later ones can read:\n    {COMMAND}")
     BITCODE.write_bytes(generate())

@@ -1,16 +1,11 @@
-"""The search of a cluster for a group of publications at once.
+"""Searches a cluster for a group of up to 16 publications at once. Each publication has a slot in the group.
 
-Only for clusters that ask for nothing but numbers within ranges: there a publication is no more than one number for
-each column. Each block is compared with all publications of the group while it is in the processor's fastest cache.
-The result for an entry is a word of 16 bits, one for each publication (its slot). So an entry that several publications
-hit is looked up and marked once.
+This applies only to clusters with nothing but numeric ranges. Each block is compared with all publications while it is
+in the L1 cache. An entry's result is a 16-bit mask of slots, so its subscription is looked up only once.
 
-Where hits are many, these words are kept by the subscriptions' positions (O_MARKS). Positions and marks lie all over
-memory, so they are prefetched: positions are looked up one leaf behind the search, and marked two leaves behind. In the
-end `read_marks` turns the marks into the bits by slot from which hits are read, 64 positions at a time.
-
-Leaves of 64 fit this: a comparison gives 64 bits of one slot; `turn_16` turns 16 of them to 64 words of 16. A node's
-children, few in most clusters, are each compared with the numbers of all slots at once (`below_16`).
+With many hits, the masks are stored by subscription position in O_MARKS. Those accesses are scattered, so they are
+prefetched and pipelined: positions are read one leaf later, and marks written two leaves later. Finally `read_marks`
+transposes the marks into the per-slot hit bitmaps.
 """
 
 from __future__ import annotations
@@ -57,28 +52,28 @@ from cluster.index.machine import (
 )
 from cluster.index.structures import B_CAPACITY, B_COUNT, B_ITEMS, FAN, UPPER
 
-# Places in S_GROUP. Lanes are zero but while a block is looked at.
-_ROWS = S_GROUP  # by column: address of the numbers by slot
-_SIDES = S_GROUP + 256  # by column: LOWER or UPPER
-_MARKED = S_GROUP + 512  # whether the group has marks
-_FOUND_COUNT = S_GROUP + 520  # entries found in the last leaf with some, while their positions come from memory
-_POSITIONS_COUNT = S_GROUP + 528  # positions of the entries of the one before it, while their marks come
-_MASKS = S_GROUP + 1024  # by slot: which entries of the leaf hold
-_EQUAL = _MASKS + 8 * SLOTS  # by slot: which of these have a code equal to the slot's
-_FOUND = S_GROUP + 2048  # lanes: which slots hit the entry; arbitrary between leaves
-_CODES = S_GROUP + 4096  # by column: the code of the number by slot, four bytes of it; then so its finer step
+# Scratch areas within S_GROUP.
+_ROWS = S_GROUP  # per column: the address of the 16 publications' values
+_SIDES = S_GROUP + 256  # per column: LOWER or UPPER
+_MARKED = S_GROUP + 512  # whether this group's hits are being stored in O_MARKS
+_FOUND_COUNT = S_GROUP + 520  # number of entries in _FOUND_ENTRIES, whose positions are being prefetched
+_POSITIONS_COUNT = S_GROUP + 528  # number of entries in _FOUND_POSITIONS, whose marks are being prefetched
+_MASKS = S_GROUP + 1024  # per slot: bitmask of the leaf's matching entries
+_EQUAL = _MASKS + 8 * SLOTS  # per slot: the matching entries that have a code equal to the publication's
+_FOUND = S_GROUP + 2048  # per leaf entry: 16-bit mask of the matching slots
+_CODES = S_GROUP + 4096  # per column and slot: the value's code, then its fine code, each repeated four times
 _CODE_BYTES = 2 * 4 * SLOTS
-_FOUND_ENTRIES = S_GROUP + 6400  # conjunction << SLOTS | the slots that hit it
-_FOUND_POSITIONS = S_GROUP + 7168  # position << SLOTS | the slots that hit it
-_UNSURE = S_GROUP + 8192  # entries to decide by their bounds: place | slot << 8 | column << 16
+_FOUND_ENTRIES = S_GROUP + 6400  # conjunction << SLOTS | mask of matching slots
+_FOUND_POSITIONS = S_GROUP + 7168  # position << SLOTS | mask of matching slots
+_UNSURE = S_GROUP + 8192  # entries that need an exact comparison: index | slot << 8 | column << 16
 
-_DENSE = 8  # a leaf's hits times this above the leaves of the order: marking, and turning all marks, costs less
+_DENSE = 8  # use O_MARKS if a leaf's hits times this exceed the number of order leaves
 _ALL_SLOTS = (1 << SLOTS) - 1
 
 
 @compiled
 def take_columns(m: int, words: int, columns: int) -> int:
-    """Prepare the search of a cluster, all of whose attributes have a row; returns the slots with all numbers."""
+    """Prepare a group search of a cluster, and return the mask of slots that have a number in every column."""
     slots = _ALL_SLOTS
     for column in range(columns):
         word = load64(words + 8 * column)
@@ -91,22 +86,21 @@ def take_columns(m: int, words: int, columns: int) -> int:
 
 @compiled
 def take_values(m: int, slot: int, columns: int) -> None:
-    """Set S_VALUES to a slot's numbers."""
+    """Copy one publication's column values to S_VALUES."""
     for column in range(columns):
         store_double(m + S_VALUES + 8 * column, load_double(load64(m + _ROWS + 8 * column) + 8 * slot))
 
 
 @compiled
 def count_hits(m: int, slot: int, hits: int) -> None:
-    """Add to a slot's hits."""
+    """Add `hits` to the hit count of the publication in `slot`."""
     store64(m + S_HITS + 8 * slot, load64(m + S_HITS + 8 * slot) + hits)
 
 
 @compiled
 def search(m: int, root: int, height: int, words: int, columns: int, slots: int, payload: int) -> None:
-    """Search a cluster, prepared by `take_columns`, for these slots."""
-    # Two stack words: the block's ref, and in its low bits the height; the slots that may have hits, and above them
-    # those that hit all.
+    """Search a cluster for the publications in the mask `slots`. Call `take_columns` first."""
+    # Each stack entry has two words: `ref | height`, and `partly matching slots | fully matching slots << SLOTS`.
     stack = m + S_STACK
     store64(stack, root | height)
     store64(stack + 8, slots)
@@ -146,10 +140,7 @@ def search(m: int, root: int, height: int, words: int, columns: int, slots: int,
 
 @compiled
 def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole: int, payload: int) -> None:
-    """Hit the entries of a leaf that hold: all for the slots in `whole`, those whose bounds do for the ones in `slots`.
-
-    leaf: address.
-    """
+    """Record the hits in the leaf at address `leaf`. Slots in `whole` match every entry; `slots` are compared."""
     rest = slots | whole
     if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:
         while rest:
@@ -210,7 +201,7 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
 
 @compiled
 def _look_up(m: int) -> None:
-    """Look up the positions of the entries found, for which the leaf before this one has asked; ask for their marks."""
+    """Read the prefetched positions of the previous leaf's matching entries, and prefetch their marks."""
     count = load64(m + _FOUND_COUNT)
     for index in range(count):
         word = load64(m + _FOUND_ENTRIES + 8 * index)
@@ -223,7 +214,7 @@ def _look_up(m: int) -> None:
 
 @compiled
 def _mark_looked_up(m: int) -> None:
-    """Mark the positions that the leaf before this one has looked up."""
+    """Write the slot masks to O_MARKS for the positions that `_look_up` has read."""
     for index in range(load64(m + _POSITIONS_COUNT)):
         word = load64(m + _FOUND_POSITIONS + 8 * index)
         at = m + O_MARKS + 2 * (word >> SLOTS)
@@ -233,7 +224,7 @@ def _mark_looked_up(m: int) -> None:
 
 @compiled
 def _compare(m: int, leaf: int, columns: int, full: int, slots: int) -> None:
-    """Write to _MASKS, by slot, which entries of a leaf of 64 may hold: their codes hold or are equal."""
+    """Compare codes, and write each slot's candidate entries of a 64-entry leaf to _MASKS."""
     ranges = tiles.codes_at(leaf)
     for column in range(columns):
         start = load_double(ranges + 16 * column)
@@ -245,10 +236,10 @@ def _compare(m: int, leaf: int, columns: int, full: int, slots: int) -> None:
 
 @compiled
 def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
-    """Clear in these slots' masks the entries whose codes are equal somewhere and whose bounds do not hold.
+    """Resolve the candidates whose code equals a publication's code, and clear the non-matching ones in _MASKS.
 
-    First all are found whose finer steps are equal too, and their bounds asked for, then they are looked at: the
-    bounds are rarely in the cache.
+    Fine codes are compared first. The remaining exact bounds are rarely cached, so they are prefetched in a separate
+    pass.
     """
     unsure = m + _UNSURE
     codes = tiles.codes_at(leaf) + 16 * columns
@@ -293,7 +284,7 @@ def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
 
 @compiled
 def read_marks(m: int, size: int) -> None:
-    """Turn the group's marks to the bits by slot, and have all bits of the slots with hits read."""
+    """Transpose O_MARKS into the per-slot hit bitmaps, and request a full bitmap scan for each slot with hits."""
     if load64(m + _MARKED) == 0:
         return
     store64(m + _MARKED, 0)

@@ -1,4 +1,4 @@
-"""What a match returns: matching subscriptions, sorted, in runs of a publication and a client."""
+"""The result of matching a batch: the matching subscriptions, grouped by publication and client."""
 
 from __future__ import annotations
 
@@ -13,25 +13,19 @@ from cluster.index import kernels
 from cluster.index.memory import Memory, address
 
 HEAD = 6
-"""Words of a match before its hits (`search.HITS_BYTES`)."""
+"""Size of a match result's header in 64-bit words (`search.HITS_BYTES`)."""
 
 
 class Hits:
-    """Which publication of the batch matched which subscription.
+    """The (publication, client, subscription) matches of a batch, sorted and without duplicates.
 
-    Sorted by (publication, client, subscription) without doubles, so that the hits of a publication and a client lie
-    together: a run. The arrays belong to the caller, unless they lie in a room. By hit, all of one length:
-
-    subscription: as given to `add`.
-    publication:  place in the batch; made when first asked for.
-    client:       as given to `add`; made when first asked for.
-
-    runs:  rows of (publication, client, place of the first hit), ascending, none empty.
-    count, run_count: how many.
+    The hits of one publication for one client form a run. `subscription`, `publication` and `client` have one element
+    per hit. If the hits were written to a reusable buffer, they are valid only until its next use.
     """
 
     subscription: npt.NDArray[np.uint64]
     runs: npt.NDArray[np.int64]
+    """One row (publication, client, index of the first hit) per run."""
     count: int
     run_count: int
 
@@ -47,7 +41,7 @@ class Hits:
         client: npt.NDArray[np.int64],
         subscription: npt.NDArray[np.uint64],
     ) -> Hits:
-        """Make hits of columns that are sorted."""
+        """Build hits from sorted columns."""
         new = np.ones(len(publication), np.bool_)
         new[1:] = (publication[1:] != publication[:-1]) | (client[1:] != client[:-1])
         first = np.flatnonzero(new)
@@ -65,25 +59,27 @@ class Hits:
         return np.repeat(self.runs[:, 1], np.diff(self.groups()))
 
     def owned(self, owners: bytes, slot: int) -> Hits:
-        """Return the hits whose key group the slot owns. These are void then. owners: uint16 a key group."""
+        """Return only the hits whose key group `slot` owns, invalidating this object.
+
+        `owners` holds the owning slot of each key group as uint16.
+        """
         head = np.array((self.count, self.run_count, address(self.subscription), address(self.runs)), np.int64)
         kernels.owned(address(head), owners, slot)
         count, run_count = head[:2].tolist()
         return Hits(self.subscription[:count], self.runs[:run_count])
 
     def groups(self) -> npt.NDArray[np.int64]:
-        """Return where each (publication, client) group starts, then the number of hits.
-
-        Group i is the rows groups[i]:groups[i + 1]; a group is what one notification to one client lists.
-        """
+        """Return the start index of each run, followed by the number of hits. Each run becomes one notification."""
         return np.append(self.runs[:, 2], self.count)
 
     def ids(self) -> npt.NDArray[np.uint64] | memoryview:
-        """Return the subscriptions in whichever form costs least; to be sliced and listed."""
+        """Return the subscription ids as an array or memoryview, whichever needs no conversion."""
         return self.subscription
 
     def head(self) -> int | bytes:
-        """Return what `search.match` writes of hits, or where it lies; valid as long as this object lives."""
+        """Return the result header in the format of `search.match`, or its address. Valid while this object is
+        alive.
+        """
         return struct.pack("<4q", self.count, self.run_count, address(self.subscription), address(self.runs))
 
     def tuples(self) -> list[tuple[int, int, int]]:
@@ -92,13 +88,13 @@ class Hits:
 
 
 class Found(Hits):
-    """Hits as compiled code has written them. They become arrays only when asked for, which few callers do.
+    """Hits in the memory that the compiled code wrote, converted to arrays only on demand.
 
-    stopped: the publication where it stopped, and an upper bound of that one's hits.
+    `stopped` holds the index of the first unprocessed publication and an upper bound on its hits.
     """
 
     def __init__(self, memory: Memory, capacity: int) -> None:
-        """Keep what `search.match` has written: a head, `capacity` places for subscriptions, and runs."""
+        """Wrap the output of `search.match`: a header, `capacity` words for subscription ids, and the runs."""
         self._memory = memory
         self._capacity = capacity
         self.count, self.run_count, _, _, *self.stopped = memory.words[:HEAD].tolist()
@@ -124,12 +120,11 @@ class Found(Hits):
 
 
 def empty_hits() -> Hits:
-    """Return no hits."""
     return Hits(np.empty(0, np.uint64), np.empty((0, 3), np.int64))
 
 
 def joined(parts: Sequence[Hits]) -> Hits:
-    """Return the hits of parts of a batch, which follow each other and share no publication."""
+    """Concatenate the hits of consecutive, non-overlapping parts of a batch."""
     first = 0
     runs = []
     for part in parts:

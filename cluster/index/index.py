@@ -1,18 +1,13 @@
-"""The index: which subscriptions match a publication, exactly and fast.
+"""The Python interface of the matching index.
 
-How it works, in a dozen lines. A filter's normal form is a few conjunctions. Each conjunction lies in one cluster
-(`tiles.py`), under a key that a publication leads to: a predicate that it makes true or an attribute that it
-has. Where many conjunctions have the same predicates and ranges over the same attributes they share a cluster
-that holds all of them as columns in a tree of 64-entry blocks; where each is different it lies under its most
-selective part, and the rest is verified from its packed record (`filing.py` decides by estimated cost and
-reconsiders, `records.py` verifies). Strings, sets and equalities are predicates with a number, looked up by
-hash and compared byte by byte (`predicates.py`). Clusters of plain ranges are searched for 16 publications at
-once (`groups.py`). A hit sets a bit at the subscription's place in the order of (client, id); reading the bits
-gives the hits sorted, without doubles (`order.py`), and from these the answers are written (`answering.py`). All
-of it lies in one mapping that grows by page (`layout.py`), every table and tree changes a few blocks at a time, so
-that no call pauses for the sake of earlier ones, and all loops are compiled (`kernels.py`).
+A filter's normal form is a few conjunctions. Each conjunction is stored in one cluster (`tiles.py`), keyed by a
+predicate or an attribute that a matching publication must have. Conjunctions of the same shape share a cluster that
+stores their ranges as columns of an R-tree. Others are filed under their most selective part (`filing.py`) and then
+verified (`records.py`). Equalities, sets and string conditions are interned predicates (`predicates.py`).
 
-This file is the Python side: it grows the result, and gives memory back. `README.md` has a worked example.
+A hit sets a bit at the subscription's position in (client, id) order, so scanning the bits yields sorted, distinct hits
+(`order.py`). All state is in one memory mapping (`layout.py`) and changes incrementally, so no call pauses for a
+rebuild. All loops are compiled (`kernels.py`); this module only sizes result buffers and releases unused pages.
 """
 
 from __future__ import annotations
@@ -33,14 +28,11 @@ _SIGN = 1 << 63
 _MODULUS = 1 << 64
 _FOLD_UNITS = 512
 _ROWS_MIN = 256
-_TRIM_EVERY = 1024  # removals
+_TRIM_EVERY = 1024  # removals between two releases of unused pages
 
 
 class Index:
-    """Finds the subscriptions that match publications.
-
-    Not for several threads at once.
-    """
+    """Finds the subscriptions that match publications. Not thread-safe."""
 
     def __init__(self) -> None:
         self._map = layout.reserve()
@@ -54,16 +46,21 @@ class Index:
         self._map[layout.H_WEIGHT : layout.H_WEIGHT + 8] = struct.pack("<d", 1.0)
 
     def add(self, subscription: int, normal_form: NormalForm, client: int) -> None:
-        """Add a subscription, or replace the one with this id in one step; the same as `add_encoded`."""
+        """Add or replace a subscription; see `add_encoded`."""
         self.add_encoded(subscription, encode_normal(normal_form), client)
 
     def add_encoded(self, subscription: int, normal_form: bytes, client: int) -> None:
-        """Add a subscription, or replace the one with this id in one step.
+        """Atomically add or replace a subscription. Takes a few microseconds, regardless of the index's size.
 
-        subscription: 0 <= id < 2**64. client: 0 <= client < 2**63. Raises ValueError for others.
-        normal_form:  as `encode_normal` writes it. Raises CodecError for bytes that are none, ValueError for one that
-                      is too large: 16 MiB, some 80,000 bytes a string, 2500 atoms a conjunction. Nothing is changed.
-        Cost: a few microseconds, whatever the index holds.
+        Args:
+            subscription: An id below 2**64.
+            normal_form: The output of `encode_normal`.
+            client: A client number below 2**63.
+
+        Raises:
+            CodecError: The normal form is malformed.
+            ValueError: An id is out of range, or the form exceeds 16 MiB, about 80,000 bytes per string, or 2,500 atoms
+                per conjunction. The index is unchanged.
         """
         if not 0 <= subscription < _MODULUS or not 0 <= client < _SIGN:
             raise ValueError(f"subscription {subscription} or client {client} is out of range")
@@ -74,7 +71,7 @@ class Index:
             subscription -= _MODULUS
         outcome = kernels.add(self._m, subscription, client, normal_form, size)
         if outcome != outcomes.PACKED:
-            # It may not be one, or one that is not as it is written here: Python refuses it or writes it anew.
+            # The compiled parser accepts only the canonical encoding. Let Python reject or re-encode the input.
             again = encode_normal(decode_normal(normal_form))
             outcome = kernels.add(self._m, subscription, client, again, len(again))
             assert outcome != outcomes.NOT_UNDERSTOOD, f"the normal form {again!r} is not understood"
@@ -84,7 +81,7 @@ class Index:
             raise MemoryError("the index knows as many attributes as it can")
 
     def remove(self, subscription: int) -> bool:
-        """Remove a subscription; tell whether it was there."""
+        """Remove a subscription, and return whether it existed."""
         if not 0 <= subscription < _MODULUS:
             return False
         if subscription >= _SIGN:
@@ -97,9 +94,9 @@ class Index:
         return True
 
     def match(self, batch: DecodedBatch, room: Room | None = None) -> Hits:
-        """Return which publication matches which subscription.
+        """Return the matching subscriptions of each publication in the batch.
 
-        room: where the hits may lie; then they are good until the next ones are put there.
+        If `buffer` is given, the hits are valid only until its next use.
         """
         count = batch.count
         if count == 0:
@@ -108,7 +105,7 @@ class Index:
         parts: list[Hits] = []
         first = 0
         while True:
-            # A place for a subscription and a run, of 8 and 24 bytes; the system backs only what is written to.
+            # Each row needs 8 bytes for an id and 24 for a run. Untouched pages cost no memory.
             words = HEAD + 4 * rows
             memory = Memory(words) if room is None or parts else room.take(words)
             kernels.match(self._m, batch.payload, batch.at, first, memory.at, rows)
@@ -123,9 +120,9 @@ class Index:
         return hits
 
     def fold(self, units: int = _FOLD_UNITS) -> bool:
-        """Do some maintenance: reconsider where conjunctions lie, shorten tables. For idle times; never needed.
+        """Do optional maintenance in idle time: refile conjunctions and shrink tables. Return whether more remains.
 
-        units: conjunctions to look at; 512 take less than 2 ms. Returns whether more is to be done now.
+        `units` is the number of conjunctions to examine; 512 take less than 2 ms.
         """
         if kernels.sweep(self._m, units):
             return True
@@ -138,11 +135,11 @@ class Index:
 
     @property
     def work(self) -> int:
-        """Units of maintenance done, ever: words moved, blocks split, conjunctions looked at. For tests of pauses."""
+        """Total maintenance work so far (words moved, conjunctions examined). Tests use it to bound pauses."""
         return self._get(layout.H_WORK)
 
     def memory_bytes(self) -> int:
-        """Return the bytes in use: the mapping's pages up to each region's last item."""
+        """Return the memory in use: the pages up to the last item of each region."""
         return sum(-(-end // mmap.PAGESIZE) * mmap.PAGESIZE for _, end in self._regions())
 
     def check(self) -> None:
@@ -201,7 +198,7 @@ class Index:
         return sized
 
     def _trim(self) -> bool:
-        """Give pages behind the regions' ends back to the system; tell whether there are more."""
+        """Release some unused pages at the regions' ends to the operating system. Return whether any were released."""
         more = False
         for start, end in self._regions():
             before = self._touched.get(start, 0)
@@ -210,7 +207,7 @@ class Index:
             elif before - end > max(end // 4, 1 << 16):
                 cut = -(-(start + end) // mmap.PAGESIZE) * mmap.PAGESIZE
                 length = start + before - cut
-                # At most 8 MB in one go, from the far end, so that giving back is no pause either.
+                # Release at most 8 MiB at a time, from the far end, to avoid a long pause.
                 length = min(length, 8 << 20) // mmap.PAGESIZE * mmap.PAGESIZE
                 far = -(-(start + before) // mmap.PAGESIZE) * mmap.PAGESIZE
                 if length:
@@ -227,9 +224,9 @@ class Index:
 
 
 def warm() -> None:
-    """Load the compiled code, so that no first message waits for it.
+    """Load the compiled code in advance, so that the first publication does not wait for it.
 
-    Cost: one to two seconds where nothing is kept on disk yet (`kernels.py`), a tenth of a second otherwise.
+    Takes one to two seconds the first time, and 0.1 s once the machine code is cached on disk.
     """
     index = Index()
     index.add(1, ((Kinds("a", NUMBER),),), 1)

@@ -1,13 +1,8 @@
-"""The compiled entry points: LLVM's code in `kernels.bc`, turned into this processor's, kept on disk and loaded.
+"""Loads the compiled entry points from the LLVM bitcode in `kernels.bc`, on first use or in `index.warm`.
 
-`generate.py` makes `kernels.bc` from `entry_points.py`. The first use on a machine turns it into machine code, which
-takes one to two seconds; later ones read that from a file, in a tenth of a second. The file's name tells which code,
-which LLVM and which kind of processor it is for, and it holds a digest of itself: what is cut off or damaged is made
-anew. It lies beside the sources, or where these can't be written to, in the user's cache; where neither can, each
-process makes its own.
-
-Loading happens at the first use of any entry point. `index.warm` makes it happen, so that no first message waits for
-it.
+Translating the bitcode for this processor takes one to two seconds, so the object file is cached beside the sources or
+in the user's cache folder. The cache is keyed by bitcode, LLVM version and processor, and a corrupt file is
+regenerated. If no folder is writable, each process translates the bitcode itself.
 """
 
 from __future__ import annotations
@@ -34,17 +29,17 @@ _ARGUMENTS = {
     "answer": 6,
     "owned": 3,
 }
-"""The entry points, and how many arguments each takes.
+"""The argument count of each entry point.
 
-An argument is an integer, or `bytes`, whose address is meant; these are only read, and not beyond the call.
+An argument is an integer, or a `bytes` object that is passed by address and only read during the call.
 """
 _DIGEST_BYTES = 32
 _ENGINES: list[Any] = []
-"""What owns the loaded code."""
+"""Keeps the LLVM execution engines alive, because they own the loaded machine code."""
 
 
 def __getattr__(name: str) -> Callable[..., int]:
-    """Load the entry points when the first one is asked for."""
+    """Load all entry points on the first access to any of them."""
     if name not in _ARGUMENTS:
         raise AttributeError(f"module {__name__} has no attribute {name}")
     globals().update(_load())
@@ -67,7 +62,7 @@ def _load() -> dict[str, Callable[..., int]]:
 
 
 def _target() -> binding.TargetMachine:
-    """Return this machine as a target, as numba has it."""
+    """Return the LLVM target for the host processor, with the same settings as numba."""
     target = binding.Target.from_default_triple()
     return target.create_target_machine(
         cpu=binding.get_host_cpu_name(),
@@ -80,7 +75,7 @@ def _target() -> binding.TargetMachine:
 
 
 def _code(target: binding.TargetMachine) -> bytes:
-    """Return the machine code for this target, from disk or made and kept there."""
+    """Return the object code for this target from the disk cache, or generate and cache it."""
     bitcode = BITCODE.read_bytes()
     name = f"kernels-{_key(bitcode)}.o"
     folders = _folders()
@@ -93,13 +88,13 @@ def _code(target: binding.TargetMachine) -> bytes:
         try:
             _write(folder / name, code)
         except OSError:
-            continue  # no place to keep it
+            continue  # not writable; try the next folder
         break
     return code
 
 
 def emit(bitcode: bytes, target: binding.TargetMachine) -> bytes:
-    """Return LLVM's code as an object file for a target, which may be another kind of machine than this one."""
+    """Translate bitcode to an object file for a target, which need not be the host."""
     module = binding.parse_bitcode(bitcode)
     module.triple = target.triple
     module.data_layout = str(target.target_data)
@@ -108,17 +103,17 @@ def emit(bitcode: bytes, target: binding.TargetMachine) -> bytes:
 
 
 def _folders() -> list[Path]:
-    """Return where the code may be kept, the best place first."""
+    """Return the candidate cache folders for the object file, in order of preference."""
     folders = [Path(__file__).parent / "__pycache__"]
     try:
         cache = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser()
     except RuntimeError:
-        return folders  # the user has no home
+        return folders  # the user has no home directory
     return [*folders, cache / "kittiwake"]
 
 
 def _key(bitcode: bytes) -> str:
-    """Return what the machine code depends on, as a short name."""
+    """Return the cache key: a hash of the bitcode, the llvmlite version and the processor."""
     digest = hashlib.sha256(bitcode)
     digest.update(f"{version('llvmlite')} {binding.get_host_cpu_name()}".encode())
     digest.update(binding.get_host_cpu_features().flatten().encode())
@@ -126,7 +121,7 @@ def _key(bitcode: bytes) -> str:
 
 
 def _read(path: Path) -> bytes | None:
-    """Return the code that a file holds, None if it is not there or damaged."""
+    """Read a cached object file, or return None if it is missing or fails its checksum."""
     try:
         content = path.read_bytes()
     except OSError:
@@ -136,7 +131,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _write(path: Path, code: bytes) -> None:
-    """Put the code into a file, whole or not at all."""
+    """Atomically write an object file to the cache, prefixed with its checksum."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=path.parent, prefix=path.stem, delete=False) as file:
         file.write(hashlib.sha256(code).digest() + code)

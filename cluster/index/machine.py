@@ -1,10 +1,7 @@
-"""The few machine operations that numba lacks: loads and stores at addresses, bit tricks, 64 comparisons at once.
+"""LLVM intrinsics that numba lacks: raw loads and stores, bit operations and vector comparisons.
 
-All addresses and words are signed 64-bit integers, so that numba never mixes signed with unsigned (it would turn the
-result into a float). `less_equal_64` is the heart of the index: one vector comparison of 64 doubles, its
-outcomes as bits.
-
-Nothing here checks bounds: the callers own the memory and the layout (`layout.py`, `batch.py`).
+All addresses and words are signed 64-bit integers, because numba converts mixed signed and unsigned arithmetic to
+floats. Nothing here checks bounds.
 """
 
 from __future__ import annotations
@@ -57,19 +54,19 @@ store_double = intrinsic(_store(_F64, False, types.float64))
 
 @intrinsic
 def swap16(typingctx: Any, value: Any) -> Any:
-    """Turn the order of the two low bytes; the result is non-negative."""
+    """Byte-swap the low 16 bits, and zero-extend the result."""
     return types.int64(types.int64), _swapped(16)
 
 
 @intrinsic
 def swap32(typingctx: Any, value: Any) -> Any:
-    """Turn the order of the four low bytes; the result is non-negative."""
+    """Byte-swap the low 32 bits, and zero-extend the result."""
     return types.int64(types.int64), _swapped(32)
 
 
 @intrinsic
 def swap64(typingctx: Any, value: Any) -> Any:
-    """Turn the order of the eight bytes."""
+    """Byte-swap a 64-bit integer."""
     return types.int64(types.int64), _swapped(64)
 
 
@@ -85,7 +82,7 @@ def _swapped(bits: int) -> Callable[..., Any]:
 
 @intrinsic
 def bits_of(typingctx: Any, value: Any) -> Any:
-    """The bits of a double."""
+    """Reinterpret a double as a 64-bit integer."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.bitcast(arguments[0], _I64)
@@ -95,7 +92,7 @@ def bits_of(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def double_of(typingctx: Any, bits: Any) -> Any:
-    """The double with these bits."""
+    """Reinterpret a 64-bit integer as a double."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.bitcast(arguments[0], _F64)
@@ -105,7 +102,7 @@ def double_of(typingctx: Any, bits: Any) -> Any:
 
 @intrinsic
 def float_from_bits32(typingctx: Any, bits: Any) -> Any:
-    """The 32-bit float with these bits, as a double."""
+    """Reinterpret the low 32 bits as a float, and convert it to a double."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.fpext(builder.bitcast(builder.trunc(arguments[0], _I32), ir.FloatType()), _F64)
@@ -115,7 +112,7 @@ def float_from_bits32(typingctx: Any, bits: Any) -> Any:
 
 @intrinsic
 def unsigned_to_double(typingctx: Any, value: Any) -> Any:
-    """The nearest double of 64 bits read as an unsigned integer."""
+    """Convert an unsigned 64-bit integer to the nearest double."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.uitofp(arguments[0], _F64)
@@ -145,7 +142,7 @@ def below(typingctx: Any, left: Any, right: Any) -> Any:
 
 @intrinsic
 def lowest_bit(typingctx: Any, value: Any) -> Any:
-    """The place of the lowest bit set; 64 for zero."""
+    """Return the index of the lowest set bit, or 64 for zero."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.cttz(arguments[0], ir.Constant(ir.IntType(1), 0))
@@ -155,7 +152,7 @@ def lowest_bit(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def count_bits(typingctx: Any, value: Any) -> Any:
-    """The number of bits set."""
+    """Return the number of set bits."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.ctpop(arguments[0])
@@ -165,7 +162,7 @@ def count_bits(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def fold_multiply(typingctx: Any, left: Any, right: Any) -> Any:
-    """Multiply to 128 bits and xor the halves: the step of the hash (wyhash, Wang Yi, 2019)."""
+    """Multiply to 128 bits and XOR the two halves, as in the mixing step of wyhash (Wang Yi, 2019)."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         wide = ir.IntType(128)
@@ -193,7 +190,7 @@ def _compare(operator: str, lanes: int) -> Callable[..., Any]:
     return define
 
 
-# Bit j is set where the j-th double at the address is <= (>=) the value; none for a NaN.
+# Compare N doubles at an address with a value. Bit j of the result is the outcome for element j (0 for NaN).
 less_equal_8 = intrinsic(_compare("<=", 8))
 less_equal_16 = intrinsic(_compare("<=", 16))
 less_equal_32 = intrinsic(_compare("<=", 32))
@@ -220,7 +217,7 @@ def _compare_bytes(operator: str) -> Callable[..., Any]:
     return define
 
 
-# Bit j is set where the j-th of 64 bytes at the address is below (equal to) the value, 0..255.
+# Compare 64 unsigned bytes at an address with a value. Bit j of the result is the outcome for byte j.
 bytes_below = intrinsic(_compare_bytes("<"))
 bytes_equal = intrinsic(_compare_bytes("=="))
 
@@ -232,7 +229,7 @@ _WORDS = ir.VectorType(_I32, 16)
 
 
 def _spread(builder: Any, value: Any, vector: Any) -> Any:
-    """Return a vector of equal elements."""
+    """Broadcast a scalar to all elements of a vector."""
     one = builder.insert_element(ir.Constant(vector, ir.Undefined), value, ir.Constant(_I32, 0))
     zeros = ir.Constant(ir.VectorType(_I32, vector.count), [0] * vector.count)
     return builder.shuffle_vector(one, ir.Constant(vector, ir.Undefined), zeros)
@@ -240,7 +237,7 @@ def _spread(builder: Any, value: Any, vector: Any) -> Any:
 
 @intrinsic
 def marked_lanes(typingctx: Any, address: Any, bits: Any) -> Any:
-    """Bit j is set where the j-th of 64 words of 16 bits at the address has one of the bits."""
+    """Return a bitmask of which of 64 16-bit words at the address have any of `bits` set."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         lanes = builder.load(builder.inttoptr(arguments[0], _LANES.as_pointer()), align=2)
@@ -253,7 +250,7 @@ def marked_lanes(typingctx: Any, address: Any, bits: Any) -> Any:
 
 @intrinsic
 def clear_lanes(typingctx: Any, address: Any) -> Any:
-    """Clear the 64 words of 16 bits at the address."""
+    """Zero 64 16-bit words at the address."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         place = builder.inttoptr(arguments[0], _LANES.as_pointer())
@@ -265,7 +262,7 @@ def clear_lanes(typingctx: Any, address: Any) -> Any:
 
 @intrinsic
 def numbers_16(typingctx: Any, address: Any) -> Any:
-    """Bit j is set where the j-th of 16 doubles at the address is not NaN."""
+    """Return a bitmask of which of 16 doubles at the address are not NaN."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         loaded = builder.load(builder.inttoptr(arguments[0], _SIXTEEN.as_pointer()), align=8)
@@ -276,9 +273,9 @@ def numbers_16(typingctx: Any, address: Any) -> Any:
 
 @intrinsic
 def codes_16(typingctx: Any, address: Any, start: Any, scale: Any, target: Any) -> Any:
-    """Write the codes (`tiles.fine_code_of`) of 16 doubles; the code of a NaN is 0.
+    """Quantise 16 doubles like `tiles.fine_code_of`, mapping NaN to 0.
 
-    First the upper bytes, four times each, then the lower ones.
+    Writes the 16 high bytes and then the 16 low bytes to `target`, each repeated four times.
     """
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -290,10 +287,10 @@ def codes_16(typingctx: Any, address: Any, start: Any, scale: Any, target: Any) 
         code = builder.fadd(scaled, one)
         code = builder.select(builder.fcmp_ordered(">", code, zero), code, zero)
         code = builder.select(builder.fcmp_ordered("<", code, most), code, most)
-        # The machine spreads four bytes from memory for free, but not one.
+        # Repeat each byte four times, because broadcasting 32 bits from memory is free but broadcasting 8 is not.
         code = builder.fptosi(builder.fmul(code, steps), _WORDS)
         target = builder.inttoptr(arguments[3], _WORDS.as_pointer())
-        # By shifts and not by a shuffle of bytes, which the compiler takes apart byte by byte on some machines.
+        # Use shifts, because LLVM scalarises a byte shuffle on some processors.
         for part, byte in enumerate((builder.lshr(code, _words(8)), builder.and_(code, _words(255)))):
             twice = builder.or_(byte, builder.shl(byte, _words(8)))
             spread = builder.or_(twice, builder.shl(twice, _words(16)))
@@ -308,27 +305,29 @@ def _words(value: int) -> Any:
 
 
 _TOGETHER = 2
-"""Slots that `compare_16` looks at together: what it knows of them stays in 16 registers of 32 bytes."""
+"""Number of slots that `compare_16` processes per pass, so that its state fits in 16 AVX2 registers."""
 
 
 @intrinsic
 def compare_16(
     typingctx: Any, codes: Any, own: Any, step: Any, sides: Any, columns: Any, full: Any, slots: Any, masks: Any
 ) -> Any:
-    """Compare 64 entries' codes with those of 16 slots in all columns.
+    """Compare the codes of 64 entries with those of 16 publication slots, in all columns.
 
-    codes:  64 bytes a column. own: 16 codes a column, as `codes_16` writes them, `step` bytes from column to column.
-    sides:  a word a column: 1 where entries below the slot's code fail, 0 where those above it do.
-    full:   the entries that there are. slots: those to look at.
-    masks:  16 words by slot of the entries that fail nowhere, then 16 of those among them that are equal somewhere;
-            words of slots not to look at are arbitrary.
+    Args:
+        codes: The entries' codes, 64 bytes per column.
+        own: The slots' codes from `codes_16`, `step` bytes apart per column.
+        sides: One word per column: 1 for an upper bound, 0 for a lower bound.
+        full: Bitmask of the existing entries.
+        slots: Bitmask of the slots to compare. The output for other slots is undefined.
+        masks: Output: 16 bitmasks of candidate entries, then 16 bitmasks of the candidates with an equal code.
     """
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         codes, own, step, sides, columns, full, slots, masks = arguments
         zero = ir.Constant(_BYTES, [0] * 64)
         kind = ir.FunctionType(_BYTES, [_BYTES, _BYTES])
-        above = builder.module.declare_intrinsic("llvm.usub.sat.v64i8", (), kind)  # a - b, 0 for none
+        above = builder.module.declare_intrinsic("llvm.usub.sat.v64i8", (), kind)  # saturating subtraction
         failing = [cgutils.alloca_once(builder, _BYTES) for _ in range(_TOGETHER)]
         equal = [cgutils.alloca_once(builder, _BYTES) for _ in range(_TOGETHER)]
         for first in range(0, 16, _TOGETHER):
@@ -376,13 +375,14 @@ def compare_16(
 
 @intrinsic
 def below_16(typingctx: Any, bounds: Any, step: Any, rows: Any, sides: Any, columns: Any) -> Any:
-    """Compare a child's bounds with the numbers of 16 slots in all columns; NaN holds nowhere.
+    """Compare one child node's bounds with the values of 16 publication slots, in all columns. NaN never matches.
 
-    bounds: address of the child's least bound in the first column; its greatest lies `step` bytes behind, and its
-            bounds in the next column 2 * `step` bytes.
-    rows:   a word a column: address of 16 doubles. sides: a word a column: 1 where bounds are to be at least the
-            number, 0 where at most.
-    Bit j is set where some bound between the two may hold for slot j in each column, bit 16 + j where all do.
+    In the result, bit j means that some entry may match slot j, and bit 16 + j that all entries do.
+
+    Args:
+        bounds: The address of the child's first minimum bound. Maxima and minima then alternate, `step` bytes apart.
+        rows: One word per column: the address of 16 doubles.
+        sides: One word per column: 1 for an upper bound, 0 for a lower bound.
     """
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -394,7 +394,7 @@ def below_16(typingctx: Any, bounds: Any, step: Any, rows: Any, sides: Any, colu
         with cgutils.for_range(builder, columns) as loop:
             offset = builder.mul(loop.index, ir.Constant(_I64, 8))
             side = builder.load(builder.inttoptr(builder.add(sides, offset), _I64.as_pointer()), align=8)
-            # Where bounds are to be at least the number, -bound <= -number is asked, so that there is no branch.
+            # Negate both operands for upper bounds, which avoids a branch.
             sign = builder.shl(side, ir.Constant(_I64, 63))
             row = builder.load(builder.inttoptr(builder.add(rows, offset), _I64.as_pointer()), align=8)
             numbers = builder.load(builder.inttoptr(row, lanes.as_pointer()), align=8)
@@ -419,7 +419,7 @@ def below_16(typingctx: Any, bounds: Any, step: Any, rows: Any, sides: Any, colu
 
 @intrinsic
 def turn_16(typingctx: Any, words: Any, target: Any) -> Any:
-    """Turn 16 words of 64 bits to 64 words of 16: bit i of word j becomes bit j of word i."""
+    """Transpose a bit matrix of 16 64-bit words into 64 16-bit words."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         octets = ir.VectorType(_I8, 16)
@@ -429,13 +429,13 @@ def turn_16(typingctx: Any, words: Any, target: Any) -> Any:
             loaded = builder.load(builder.gep(place, [ir.Constant(_I32, pair)]), align=8)
             halves = ir.Constant(ir.VectorType(_I32, 16), [index // 2 + index % 2 * 8 for index in range(16)])
             rows.append(builder.shuffle_vector(loaded, ir.Constant(octets, ir.Undefined), halves))
-        # Each step puts elements of two rows side by side that are of the same bytes of the words.
+        # Each pass interleaves two rows, bringing the same byte of different words together.
         for width in (16, 32, 64):
             vector = ir.VectorType(ir.IntType(width), 128 // width)
             half = vector.count // 2
             rows = [builder.bitcast(row, vector) for row in rows]
             joined: list[Any] = [None] * 8
-            groups = 8 * 16 // width  # rows that are of different words, in each part of the words
+            groups = 8 * 16 // width  # number of rows that hold the same bytes of different words
             for part in range(8 // groups):
                 for index in range(groups // 2):
                     left, right = (rows[part * groups + 2 * index + side] for side in (0, 1))
@@ -460,7 +460,7 @@ def turn_16(typingctx: Any, words: Any, target: Any) -> Any:
 
 @intrinsic
 def nonzero_16(typingctx: Any, address: Any) -> Any:
-    """Bit j is set where the j-th of 16 words of 64 bits at the address is not 0."""
+    """Return a bitmask of which of 16 64-bit words at the address are non-zero."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         vector = ir.VectorType(_I64, 16)
@@ -478,7 +478,7 @@ def _prefetch(write: int) -> Callable[..., Any]:
             kind = ir.FunctionType(ir.VoidType(), [pointer, _I32, _I32, _I32])
             function = builder.module.declare_intrinsic("llvm.prefetch", [pointer], kind)
             place = builder.inttoptr(arguments[0], pointer)
-            # into all levels of the cache, data
+            # Locality 3 keeps the line in all cache levels, and 1 selects the data cache.
             builder.call(function, [place, ir.Constant(_I32, write), ir.Constant(_I32, 3), ir.Constant(_I32, 1)])
             return context.get_dummy_value()
 
@@ -487,6 +487,6 @@ def _prefetch(write: int) -> Callable[..., Any]:
     return define
 
 
-# Ask for the cache line at an address, to read or to write it, without waiting for it.
+# Prefetch the cache line at an address, for reading or for writing.
 prefetch = intrinsic(_prefetch(0))
 prefetch_to_write = intrinsic(_prefetch(1))

@@ -1,7 +1,7 @@
-"""Memory that compiled code writes to, with its address known; and rooms, in which it is used again and again.
+"""Buffers that compiled code writes to.
 
-Asking numpy for an array and for its address takes about two microseconds, and new memory its page faults. Where one
-batch comes after the other, a room gives the same memory each time.
+Allocating a numpy array and getting its address takes about 2 us plus page faults, so a `ReusableBuffer` keeps the same
+memory from batch to batch.
 """
 
 from __future__ import annotations
@@ -11,22 +11,16 @@ from typing import Any, cast
 import numpy as np
 
 KEPT = 1 << 17
-"""Words that a room keeps at the least; 1 MiB, of which the system backs what is written to."""
+"""Minimum size of a reusable buffer in 64-bit words (1 MiB). Untouched pages cost no memory."""
 
 
 def address(array: np.ndarray) -> int:
-    """Return where an array's data lies."""
+    """Return the memory address of an array's data."""
     return int(array.__array_interface__["data"][0])
 
 
 class Memory:
-    """Some 64-bit words, not cleared.
-
-    size:             in words.
-    at:               the address; valid as long as `words` lives.
-    words, unsigned:  as signed and as unsigned integers.
-    octets:           as bytes.
-    """
+    """An uninitialised array of `size` 64-bit words at address `at`, with signed, unsigned and byte views."""
 
     __slots__ = ("at", "octets", "size", "unsigned", "words")
 
@@ -34,13 +28,13 @@ class Memory:
         array = np.empty(size, np.int64)
         self.size = size
         self.at = address(array)
-        self.words = memoryview(cast(Any, array))  # numpy's annotations do not call it a buffer
+        self.words = memoryview(cast(Any, array))  # numpy's type stubs lack the buffer protocol
         self.octets = self.words.cast("B")
         self.unsigned = self.octets.cast("Q")
 
 
 class Room:
-    """Gives out memory, the same again: whoever takes some ends what was there."""
+    """Returns the same memory on each `take`, which invalidates the previous contents."""
 
     __slots__ = ("_memory",)
 
@@ -48,7 +42,7 @@ class Room:
         self._memory = Memory(KEPT)
 
     def take(self, size: int) -> Memory:
-        """Return memory of at least so many words; no more than KEPT or four times as many are kept for it."""
+        """Return at least `size` words, reallocating if the buffer is too small or more than four times too large."""
         memory = self._memory
         if size <= memory.size <= max(KEPT, 4 * size):
             return memory

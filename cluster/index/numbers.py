@@ -1,7 +1,7 @@
-"""Numbers for things that cannot be renumbered, because too much names them: predicates, attributes, clusters.
+"""Allocates stable ids for predicates, attributes and clusters, which have too many references to be renumbered.
 
-A freed number waits in a list and is given out first. When the highest numbers are free they are forgotten, so that the
-tables shrink again; at most a few dozen in one call. A free number's entry in `nexts` carries a mark.
+Freed ids go on a doubly linked free list and are reused first. Free ids at the top of the range are dropped
+incrementally, so that the tables shrink.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _FORGOTTEN_MAX = 32
 
 @compiled
 def take(m: int, highest: int, free: int, nexts: int, befores: int) -> int:
-    """Return a number that is not in use. highest, free: header words; nexts, befores: 32-bit tables."""
+    """Allocate an id. `highest` and `free` are header offsets; `nexts` and `befores` are the free list's tables."""
     number = load64(m + free)
     if number == 0:
         number = load64(m + highest) + 1
@@ -31,7 +31,7 @@ def take(m: int, highest: int, free: int, nexts: int, befores: int) -> int:
 
 @compiled
 def give_back(m: int, highest: int, free: int, nexts: int, befores: int, number: int) -> None:
-    """Take a number out of use."""
+    """Return an id to the free list."""
     head = load64(m + free)
     store32(m + nexts + 4 * number, head | _FREE)
     store32(m + befores + 4 * number, 0)
@@ -43,7 +43,7 @@ def give_back(m: int, highest: int, free: int, nexts: int, befores: int, number:
 
 @compiled
 def forget(m: int, highest: int, free: int, nexts: int, befores: int, most: int) -> bool:
-    """Forget up to `most` free numbers at the end of a table; tell whether there may be more."""
+    """Drop up to `most` free ids from the top of the range, and return whether there may be more."""
     for _ in range(most):
         last = load64(m + highest)
         if last == 0 or not load32(m + nexts + 4 * last) & _FREE:

@@ -1,13 +1,10 @@
-"""All subscriptions in the order of the output: sorted by (client, id), at any time, without ever being sorted.
+"""Keeps all subscriptions sorted by (client, id), so that hits never need sorting.
 
-Each subscription has a position; positions come in leaves of 256, sorted within a leaf, and the leaves have a
-rank. A match sets the position's bit, whichever conjunction found it, so that two true conjunctions of one
-filter are one hit; reading the bits of the touched leaves by rank gives the hits in order, at about a
-nanosecond a hit, where sorting would take tens. An insertion moves at most 256 positions and, once in a
-hundred times, splits a leaf and shifts the ranks.
+Each subscription has a position in a sorted leaf of up to 256, and each leaf has a rank. A match sets the position's
+bit, which also deduplicates a filter's conjunctions. Scanning the touched leaves by rank yields sorted hits at about 1
+ns each, where sorting would take tens. An insertion moves at most 256 positions, and occasionally splits a leaf.
 
-Rejected: a rank per subscription over all of them, which is dense but has to be rebuilt (a pause, or a delta that
-must be merged into every answer).
+A single dense rank over all subscriptions would need periodic rebuilds, which pause matching.
 """
 
 from __future__ import annotations
@@ -28,13 +25,13 @@ from cluster.index.layout import (
 from cluster.index.machine import below, load32, load64, store32, store64
 
 LEAF = 256
-_THIN = 64  # a leaf below this many looks for a neighbour to join
+_THIN = 64  # a leaf with fewer subscriptions is merged with a neighbour if they fit
 _JOINED_MAX = 192
 
 
 @compiled
 def _precedes(m: int, position: int, client: int, subscription: int) -> bool:
-    """Tell whether the subscription at the position stands before the key."""
+    """Return whether the subscription at `position` sorts before (client, subscription)."""
     other = load64(m + O_CLIENT + 8 * position)
     if other != client:
         return other < client
@@ -43,7 +40,7 @@ def _precedes(m: int, position: int, client: int, subscription: int) -> bool:
 
 @compiled
 def _move(m: int, source: int, target: int) -> None:
-    """Move the subscription at a position to another one, whose content is lost."""
+    """Move a subscription to the position `target`, overwriting it, and update its conjunctions."""
     store64(m + O_SUBSCRIPTION + 8 * target, load64(m + O_SUBSCRIPTION + 8 * source))
     store64(m + O_CLIENT + 8 * target, load64(m + O_CLIENT + 8 * source))
     conjunction = load32(m + O_FIRST + 4 * source)
@@ -55,7 +52,7 @@ def _move(m: int, source: int, target: int) -> None:
 
 @compiled
 def _insert_leaf(m: int, rank: int) -> int:
-    """Make an empty leaf stand at a rank; returns it."""
+    """Insert an empty leaf at a rank, and return its id."""
     leaves = load64(m + H_LEAVES)
     store64(m + H_LEAVES, leaves + 1)
     for other in range(leaves, rank, -1):
@@ -71,7 +68,7 @@ def _insert_leaf(m: int, rank: int) -> int:
 
 @compiled
 def _remove_leaf(m: int, leaf: int) -> None:
-    """Remove an empty leaf; the last one takes its number."""
+    """Remove an empty leaf, moving the last leaf into its id."""
     last = load64(m + H_LEAVES) - 1
     store64(m + H_LEAVES, last)
     rank = load32(m + O_RANK + 4 * leaf)
@@ -93,12 +90,12 @@ def _remove_leaf(m: int, leaf: int) -> None:
 
 @compiled
 def insert(m: int, client: int, subscription: int, conjunction: int) -> int:
-    """Insert a subscription whose first conjunction is given (siblings linked); returns its position."""
+    """Insert a subscription with its chain of conjunctions, and return its position."""
     leaves = load64(m + H_LEAVES)
     if leaves == 0:
         _insert_leaf(m, 0)
         leaves = 1
-    low = 0  # the last leaf whose first subscription precedes the key, or the first leaf
+    low = 0  # binary search for the last leaf that starts before the key
     high = leaves
     while high - low > 1:
         middle = (low + high) // 2
@@ -119,7 +116,7 @@ def insert(m: int, client: int, subscription: int, conjunction: int) -> int:
             high = middle
     place = low
     if count == LEAF:
-        # Ids often ascend, so that insertions come at one place: split there, and full leaves stay behind.
+        # Ids often ascend, so splitting at the insertion point leaves full leaves behind.
         cut = place if place >= LEAF // 2 else LEAF // 2
         other = _insert_leaf(m, rank + 1)
         for index in range(cut, LEAF):
@@ -172,7 +169,7 @@ def remove(m: int, position: int) -> None:
 
 @compiled
 def _join(m: int, leaf: int, following: int) -> None:
-    """Append all of the following leaf to a leaf and remove it."""
+    """Merge the leaf `following` into `leaf`."""
     count = load32(m + O_COUNT + 4 * leaf)
     more = load32(m + O_COUNT + 4 * following)
     for index in range(more):

@@ -1,4 +1,4 @@
-"""What becomes of an encoded normal form that is to be added; `packing.py` says it, `index.py` acts on it."""
+"""Result codes of parsing an encoded normal form (`packing.pack`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Removes hits that another matcher answers for: while key groups move, two matchers hold their subscriptions."""
+"""Drops the hits of subscriptions that another matcher owns. While key groups move, both matchers hold them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SECOND = 0x94D049BB133111EB - (1 << 64)
 
 @compiled
 def key_group(subscription: int) -> int:
-    """As `view.key_group`."""
+    """Return a subscription's key group. Must agree with `cluster.view.key_group`."""
     z = subscription + _STEP
     z = (z ^ shift_right(z, 30)) * _FIRST
     z = (z ^ shift_right(z, 27)) * _SECOND
@@ -23,9 +23,9 @@ def key_group(subscription: int) -> int:
 
 @compiled
 def owned(found: int, owners: int, slot: int) -> int:
-    """Leave the hits whose key group `slot` owns, where they are; returns how many they are.
+    """Filter hits in place to those whose key group `slot` owns, and return their number.
 
-    found: the head of the hits, as `search.match` writes it. owners: 16 bits a key group.
+    `found` is the result header from `search.match`, and `owners` has each key group's slot as uint16.
     """
     hits = load64(found + F_HITS)
     run_count = load64(found + F_RUNS)

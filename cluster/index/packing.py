@@ -1,13 +1,10 @@
-"""Reads an encoded normal form (`language/encoding.py`) into the words that `records.build` takes apart.
+"""Parses an encoded normal form (`language/encoding.py`) into the packed input of `records.build`.
 
-It understands what `encode_normal` writes, and nothing that `decode_normal` refuses: it may be given any bytes, reads
-none beyond their end, and says so where it does not understand them. `index.py` then has Python read them.
+The parser is safe on arbitrary bytes. It accepts what `encode_normal` writes, and nothing that `decode_normal` rejects.
+It changes the index only by interning attribute names, which `predicates.settle` frees again if they stay unused.
 
-Reading comes before anything in the index is changed, but for the attributes that the form names first: these are made
-at once, and without uses `predicates.settle` frees them again.
-
-Bounds of intervals: a double holds integers exactly up to 2**53. Within, an open bound becomes the next double and is
-closed. Beyond, up to where integers end, the exact bound is written as well; `records.py` has the rest.
+Within 2**53, an open bound becomes a closed bound at the adjacent double. Larger bounds in the 64-bit integer range are
+also written as an exact constraint; see `records.py`.
 """
 
 from __future__ import annotations
@@ -59,28 +56,28 @@ from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
 _MEMBERS_MAX = BODY_BYTES_MAX // 4
 _ATTRIBUTES_MAX = (1 << 24) - 1
 
-_EXACT_UP_TO = 9007199254740992.0  # 2**53: beyond, some integers are no doubles
-_INTEGERS_FROM, _INTEGERS_TO = -9223372036854775808.0, 18446744073709551616.0  # beyond, no publication has an integer
+_EXACT_UP_TO = 9007199254740992.0  # 2**53; doubles cannot represent all larger integers
+_INTEGERS_FROM, _INTEGERS_TO = -9223372036854775808.0, 18446744073709551616.0  # the range of integer attributes
 _INFINITY = float("inf")
 _EXPONENT = 0x7FF0000000000000
-_INVALID = -1  # a kind of value: none that may stand here
+_INVALID = -1  # the value kind for malformed or unsupported input
 
-# Operators of patterns. PREFIX and SUFFIX as in inputs.py.
+# Pattern operators, in addition to PREFIX and SUFFIX from inputs.py.
 _CONTAINS, _LIKE = 1, 2
 _STARTS_W, _WITH, _ENDS_WIT, _CONTAINS_WORD, _LIKE_WORD = (
     int.from_bytes(word, "little") for word in (b"starts_w", b"with", b"ends_wit", b"contains", b"like")
 )
 _H, _PERCENT, _UNDERSCORE, _BACKSLASH = b"h%_\\"
-_TAG = 0xA1  # a string of one byte
+_TAG = 0xA1  # the msgpack header of a one-byte string
 _KINDS, _INTERVAL, _STRING_INTERVAL, _MEMBER, _PATTERN, _NEAR = (_TAG | tag << 8 for tag in b"kismpn")
 
 
-# Reading msgpack. A place of 0 says that something else is there, or that the bytes end; reading on there leads to 0.
+# msgpack readers. They return address 0 on an error, and propagate an address of 0.
 
 
 @compiled
 def _array(at: int, end: int) -> tuple[int, int]:
-    """Read the head of an array; returns (where its first item is, items)."""
+    """Read an array header. Return the first item's address and the item count."""
     if at == 0 or at >= end:
         return 0, 0
     lead = load8(at)
@@ -95,7 +92,7 @@ def _array(at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _text(at: int, end: int) -> tuple[int, int]:
-    """Read a string; returns (where its bytes are, how many)."""
+    """Read a UTF-8 string. Return its address and its length."""
     if at == 0 or at >= end:
         return 0, 0
     length, header = string_header(at, end)
@@ -107,7 +104,7 @@ def _text(at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _value(at: int, end: int) -> tuple[int, int, int]:
-    """Read a number, bool or nil; returns (where it ends, kind, bits), the kind _INVALID for anything else."""
+    """Read a number, boolean or nil. Return (next address, kind, bits), with the kind _INVALID for other types."""
     if at == 0 or at >= end:
         return 0, _INVALID, 0
     lead = load8(at)
@@ -141,7 +138,7 @@ def _value(at: int, end: int) -> tuple[int, int, int]:
 
 @compiled
 def _bool(at: int, end: int) -> tuple[int, int]:
-    """Read a bool; returns (where it ends, 0 or 1)."""
+    """Read a boolean. Return the next address and 0 or 1."""
     if at == 0 or at >= end or load8(at) & 0xFE != 0xC2:
         return 0, 0
     return at + 1, load8(at) & 1
@@ -149,7 +146,7 @@ def _bool(at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _attribute(m: int, at: int, end: int) -> tuple[int, int]:
-    """Read a name; returns (where it ends, the attribute); (0, -outcome) where there is none."""
+    """Read and intern an attribute name. Return (next address, attribute id), or (0, -outcome) on an error."""
     name, length = _text(at, end)
     if name == 0:
         return 0, -NOT_UNDERSTOOD
@@ -166,7 +163,7 @@ def _attribute(m: int, at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _double(kind: int, bits: int) -> float:
-    """Return the nearest double of a number."""
+    """Convert a tagged number to the nearest double."""
     if kind == DOUBLE:
         return double_of(bits)
     return unsigned_to_double(bits) if kind == WHOLE else float(bits)
@@ -174,7 +171,7 @@ def _double(kind: int, bits: int) -> float:
 
 @compiled
 def _next_up(number: float) -> float:
-    """Return the least double above a finite one."""
+    """Return the next double above a finite number."""
     bits = bits_of(number)
     if number == 0.0:
         bits = 1
@@ -187,16 +184,16 @@ def _next_up(number: float) -> float:
 
 @compiled
 def _is_exact(number: float) -> bool:
-    """Tell whether a bound is to be compared as an integer."""
+    """Return whether a bound needs an exact integer comparison, because doubles are too coarse at its magnitude."""
     return _INTEGERS_FROM <= number <= _INTEGERS_TO and not -_EXACT_UP_TO < number < _EXACT_UP_TO
 
 
-# Writing. Everything is padded to words.
+# Writers. All output is padded to 64-bit words.
 
 
 @compiled
 def _put_bytes(out: int, text: int, length: int) -> int:
-    """Write a length and bytes; returns where they end."""
+    """Write length-prefixed bytes, and return the next output address."""
     store64(out, length)
     out += 8
     if length & 7:
@@ -207,7 +204,7 @@ def _put_bytes(out: int, text: int, length: int) -> int:
 
 @compiled
 def _end_condition(out: int, size: int) -> int:
-    """Write the size of a packed condition, which follows, and pad it; returns where it ends."""
+    """Write the length prefix and padding of an encoded string condition, and return the next output address."""
     store64(out, size)
     after = out + 8 + (size + 7) // 8 * 8
     for place in range(out + 8 + size, after):
@@ -217,7 +214,7 @@ def _end_condition(out: int, size: int) -> int:
 
 @compiled
 def _end_piece(piece: int, elements: int, wild: int) -> int:
-    """Write a piece's head and its failure table; its elements are there. Returns where it ends."""
+    """Write the header and KMP failure table of a pattern piece, and return the next output address."""
     store64(piece, elements | wild << 31)
     at = piece + 8
     table = at + 2 * elements
@@ -237,7 +234,7 @@ def _end_piece(piece: int, elements: int, wild: int) -> int:
 
 @compiled
 def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
-    """Write a pattern as a packed condition; returns its bytes, or -outcome."""
+    """Encode a pattern as described in `conditions.py`. Return its size in bytes, or -outcome on an error."""
     if 4 * length > BODY_BYTES_MAX:
         return -TOO_LARGE
     pieces = 1
@@ -278,8 +275,7 @@ def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
     return piece - out
 
 
-# Atoms. Each takes its attribute, where its other fields begin, and where to write; returns (where they end, where the
-# writing ends, outcome).
+# Atom parsers. Each reads from `at`, writes to `out`, and returns (next input, next output, outcome).
 
 
 @compiled
@@ -311,7 +307,7 @@ def _interval(attribute: int, at: int, end: int, out: int) -> tuple[int, int, in
         elif high_open:
             high = -_next_up(-high)
     if low > high or low == _INFINITY or high == -_INFINITY:
-        # Between the bounds there is no double; nor an integer, as integers near small bounds are doubles.
+        # The interval is empty, so emit a kind test that no value passes.
         store64(out, IN_KINDS | head)
         return at, out + 8, PACKED
     store64(out, IN_RANGE | head)
@@ -359,7 +355,7 @@ def _member(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]
         return 0, 0, NOT_UNDERSTOOD
     head = attribute << 8
     if members == 1 and not negated:
-        # The value goes where the set's mask and the member's kind would be.
+        # Rewrite a one-member set as an equality, moving the value over the set's header.
         store64(start, IN_EQUAL | head | load64(start + 16) << 32)
         for place in range(start + 24, out, 8):
             store64(place - 16, load64(place))
@@ -380,7 +376,7 @@ def _kinds(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]:
 
 @compiled
 def _operator(at: int, length: int) -> int:
-    """Return the operator of a pattern, 0 where it is none."""
+    """Return the code of a pattern operator's name, or 0 if it is unknown."""
     if length == 11 and load64(at) == _STARTS_W and load32(at + 7) == _WITH:
         return PREFIX
     if length == 9 and load64(at) == _ENDS_WIT and load8(at + 8) == _H:
@@ -463,7 +459,7 @@ def _near(m: int, latitude: int, at: int, end: int, out: int) -> tuple[int, int,
 
 @compiled
 def _atom(m: int, at: int, end: int, out: int) -> tuple[int, int, int]:
-    """Read an atom with its tag; returns the same as its reader."""
+    """Parse one tagged atom. Return (next input address, next output address, outcome)."""
     at, fields = _array(at, end)
     if at == 0 or at + 2 > end:
         return 0, 0, NOT_UNDERSTOOD
@@ -488,7 +484,7 @@ def _atom(m: int, at: int, end: int, out: int) -> tuple[int, int, int]:
 
 @compiled
 def pack(m: int, encoded: int, size: int) -> int:
-    """Write the words of an encoded normal form to S_INPUT; returns what became of it."""
+    """Parse an encoded normal form into S_INPUT, and return a result code from `outcomes.py`."""
     end = encoded + size
     out = m + S_INPUT
     at, conjunctions = _array(encoded, end)

@@ -1,14 +1,11 @@
-"""Blocks of memory by size class, always dense: the last block of a class moves into a hole.
+"""A compacting block allocator with size classes. Freeing a block moves the last block of its class into the hole.
 
-A block starts with a word that says which cell holds its ref (cell | kind), so that moving it is: copy, write the
-new ref to the cell. A block has exactly one such cell. Kinds say what else points at the block:
+Each block is owned by exactly one cell, the word that holds its ref. The block's first word is `cell | kind`, so a move
+can update that cell. The kind says which other references must be updated:
 
-    PLAIN  nothing
-    LEAF   the entries' C_LEAF
-    NODE   the children's first words (their cells lie in the node) and parents
-
-`release` may thus move one other block, and returns the ref that this block had, so that its caller can
-correct its own.
+    PLAIN  none
+    LEAF   C_LEAF of its entries
+    NODE   its children's owner cells and parent refs
 """
 
 from __future__ import annotations
@@ -47,7 +44,7 @@ def size_class(m: int, size: int) -> int:
 
 @compiled
 def acquire(m: int, size: int, cell: int, kind: int) -> int:
-    """Return the ref of a block of at least `size` bytes and write it to the cell; the content is arbitrary."""
+    """Allocate an uninitialised block of at least `size` bytes. Store its ref in `cell`, and return it."""
     index = size_class(m, size)
     used = load64(m + H_POOL_USED + 8 * index)
     width = load64(m + H_POOL_BYTES + 8 * index)
@@ -62,16 +59,17 @@ def acquire(m: int, size: int, cell: int, kind: int) -> int:
 
 @compiled
 def own(m: int, ref: int, cell: int) -> None:
-    """Hand a block to another cell."""
+    """Make `cell` the owner of a block."""
     store64(m + ref, cell | (load64(m + ref) & _KIND_MASK))
     store64(m + cell, ref)
 
 
 @compiled
 def release(m: int, ref: int) -> int:
-    """Give a block back; its cell is left as it is.
+    """Free a block, without clearing its owner cell.
 
-    Returns the old ref of the block that has moved to `ref`, or 0 where none has moved.
+    Returns the previous ref of the block that was moved into its place, or 0. Callers must update their copies of that
+    ref.
     """
     index = (ref - POOL) >> REGION_BITS
     used = load64(m + H_POOL_USED + 8 * index) - 1

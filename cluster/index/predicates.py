@@ -1,21 +1,15 @@
-"""Attributes and predicates: interned by their bytes, counted by their users, found again by a publication's values.
+"""Interned, reference-counted attributes and predicates.
 
-Five types of predicate, each with a number that the whole index shares:
-
-    EQUAL   attribute == value. A publication's value is looked up by hash and compared exactly, so at most one EQUAL of
-            an attribute is true, its token.
+    EQUAL   attribute == value, found by a hash lookup. At most one per attribute is true, called its token
     PREFIX, SUFFIX
-            starts_with and ends_with, up to 63 bytes. A string's beginning (end) of each length that
-            occurs is looked up by hash just so, whatever their number.
-    SET     the attribute's token is one of a sorted list of EQUALs.
-    STRING  all other conditions on strings: contains, like, ranges, long affixes (`strings.py`).
+            starts_with and ends_with of up to 63 bytes, found by one hash lookup per distinct length
+    SET     the attribute's token is in a sorted list of EQUAL predicates
+    STRING  any other string condition: contains, like, ranges, long prefixes and suffixes (`strings.py`)
 
-Numbers are compared exactly: a whole double within 64 bits is turned into the integer that it equals (`canonical`), so
-that 1 and 1.0 are one token, 2**53 + 1 and 2.0**53 are two, and true is neither.
+Numbers are compared exactly after `canonical`: 1 equals 1.0, 2**53 + 1 differs from 2.0**53, and true is not 1.
 
-LIVE says what the publication at hand makes true. EQUALs and affixes are always marked; SETs and STRINGs only when a
-cluster is filed under them (then they are marked before clusters are visited), else they are evaluated on demand
-(`is_true`).
+LIVE marks the predicates that the current publication makes true. SET and STRING predicates are marked eagerly only if
+a cluster is filed under them, and are otherwise evaluated on demand by `is_true`.
 """
 
 from __future__ import annotations
@@ -73,19 +67,19 @@ from cluster.index.pool import acquire, release
 from cluster.index.structures import PLAIN
 from cluster.index.walk import hash_bytes
 
-# The block of A_AFFIXES: masks of the lengths of prefixes and suffixes that occur, then their counts (32) by length.
+# An A_AFFIXES block: bitmasks of the prefix and suffix lengths in use, then a u32 count per length.
 AFFIX_LENGTHS = 8
 _AFFIX_COUNTS = 24
 _AFFIX_BYTES = _AFFIX_COUNTS + 2 * 4 * 64
 _MIX = 0x1E3779B97F4A7C15
 _TWO_63 = 9223372036854775808.0
 _LOW_32 = 0xFFFFFFFF
-_FREED = 0xFFFFFFFF  # uses of a free attribute
+_FREED = 0xFFFFFFFF  # the reference count that marks a freed attribute
 
 
 @compiled
 def canonical(kind: int, bits: int) -> tuple[int, int]:
-    """Return (kind, bits) of a value such that equal numbers have equal ones."""
+    """Normalise (kind, bits) by converting whole doubles to integers, so that equal numbers are identical."""
     if kind != DOUBLE:
         return kind, bits
     number = double_of(bits)
@@ -100,7 +94,7 @@ def canonical(kind: int, bits: int) -> tuple[int, int]:
 
 @compiled
 def same_bytes(m: int, ref: int, address: int, length: int) -> bool:
-    """Compare a body (its length in the second word) with bytes at an address."""
+    """Return whether the length-prefixed block `ref` equals the bytes at an address."""
     if load64(m + ref + 8) != length:
         return False
     return strings.equal(m + ref + 16, address, length)
@@ -108,7 +102,7 @@ def same_bytes(m: int, ref: int, address: int, length: int) -> bool:
 
 @compiled
 def store_bytes(m: int, address: int, length: int, cell: int) -> None:
-    """Keep a copy of bytes in a block owned by the cell."""
+    """Copy bytes into a new length-prefixed block that `cell` owns."""
     ref = acquire(m, 16 + (length + 7) // 8 * 8, cell, PLAIN)
     store64(m + ref + 8, length)
     strings.copy(address, m + ref + 16, length)
@@ -119,7 +113,7 @@ def store_bytes(m: int, address: int, length: int, cell: int) -> None:
 
 @compiled
 def find_attribute(m: int, key: int, address: int, length: int) -> int:
-    """Return the attribute with a name (key: the name's hash), or 0."""
+    """Return the id of the attribute with this name and name hash `key`, or 0."""
     attribute = table.first(m, H_ATTRIBUTE_BUCKETS, A_HEADS, key & _LOW_32)
     while attribute:
         if load64(m + A_KEY + 8 * attribute) == key and same_bytes(
@@ -132,7 +126,7 @@ def find_attribute(m: int, key: int, address: int, length: int) -> int:
 
 @compiled
 def add_attribute(m: int, address: int, length: int) -> int:
-    """Return the attribute with a name, made if need be; without a use `settle` frees a new one again."""
+    """Intern an attribute name and return its id. `settle` frees a new attribute unless it gets a reference."""
     key = hash_bytes(address, length, address + length)
     attribute = find_attribute(m, key, address, length)
     if attribute:
@@ -164,13 +158,13 @@ def _note_unused(m: int, attribute: int) -> None:
 
 @compiled
 def use_attribute(m: int, attribute: int) -> None:
-    """Count a use."""
+    """Increment an attribute's reference count."""
     store32(m + A_USES + 4 * attribute, load32(m + A_USES + 4 * attribute) + 1)
 
 
 @compiled
 def drop_attribute(m: int, attribute: int) -> None:
-    """Uncount a use; without uses the attribute is freed by `settle`."""
+    """Decrement an attribute's reference count. `settle` frees it if the count stays zero."""
     uses = load32(m + A_USES + 4 * attribute) - 1
     store32(m + A_USES + 4 * attribute, uses)
     if uses == 0:
@@ -179,14 +173,14 @@ def drop_attribute(m: int, attribute: int) -> None:
 
 @compiled
 def settle(m: int) -> None:
-    """Free the attributes that a call has left without uses.
+    """Free the attributes that have no references left.
 
-    Not done at once, because a replacing filter may use again what the replaced one dropped.
+    This is deferred because a replacement filter often reuses the attributes of the old one.
     """
     for index in range(load64(m + H_FREED)):
         attribute = load32(m + S_FREED + 4 * index)
         if load32(m + A_USES + 4 * attribute):
-            continue  # used again, or freed by an earlier turn of this loop
+            continue  # referenced again, or already freed in this loop
         store32(m + A_USES + 4 * attribute, _FREED)
         live = load64(m + H_ATTRIBUTES_LIVE) - 1
         store64(m + H_ATTRIBUTES_LIVE, live)
@@ -203,13 +197,13 @@ def settle(m: int) -> None:
 
 @compiled
 def predicate_key(attribute: int, kind: int, bits: int) -> int:
-    """Return the hash of a predicate; bits: the value, or the hash of its bytes."""
+    """Return a predicate's hash. `bits` is its value, or the hash of its bytes."""
     return fold_multiply(bits ^ (attribute * _MIX), _MIX ^ kind)
 
 
 @compiled
 def find_predicate(m: int, meta: int, key: int, hash32: int, address: int, length: int, has_body: bool) -> int:
-    """Return the predicate, or 0."""
+    """Look up an interned predicate, and return its id or 0."""
     predicate = table.first(m, H_PREDICATE_BUCKETS, P_HEADS, hash32)
     while predicate:
         if (
@@ -224,7 +218,7 @@ def find_predicate(m: int, meta: int, key: int, hash32: int, address: int, lengt
 
 @compiled
 def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, address: int) -> int:
-    """Return the EQUAL that a publication's value makes true, or 0. A string's bits are offset | length << 32."""
+    """Return the EQUAL predicate that a value makes true, or 0. A string's `bits` are `offset | length << 32`."""
     if kind == TEXT:
         meta = EQUAL | TEXT << 8 | attribute << 16
         hash32 = predicate_key(attribute, TEXT, text_hash) & _LOW_32
@@ -238,7 +232,7 @@ def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, add
 def add_predicate(
     m: int, type_: int, kind: int, attribute: int, bits: int, address: int, length: int, has_body: bool
 ) -> int:
-    """Return the predicate, made if need be, and count a use. With a body, `bits` is ignored."""
+    """Intern a predicate, increment its reference count, and return its id. `bits` is ignored if `has_body`."""
     if has_body:
         bits = hash_bytes(address, length, address + length)
     meta = type_ | kind << 8 | attribute << 16
@@ -277,7 +271,7 @@ def add_predicate(
 
 @compiled
 def _count_affix(m: int, attribute: int, type_: int, length: int, change: int) -> None:
-    """Count a PREFIX or SUFFIX of an attribute by its length."""
+    """Add `change` to an attribute's count of PREFIX or SUFFIX predicates of this length."""
     ref = load64(m + A_AFFIXES + 8 * attribute)
     if ref == 0:
         ref = acquire(m, _AFFIX_BYTES, A_AFFIXES + 8 * attribute, PLAIN)
@@ -296,7 +290,7 @@ def _count_affix(m: int, attribute: int, type_: int, length: int, change: int) -
 
 @compiled
 def find_affix(m: int, attribute: int, type_: int, address: int, length: int) -> int:
-    """Return the PREFIX or SUFFIX with these bytes, or 0."""
+    """Return the id of the PREFIX or SUFFIX predicate with these bytes, or 0."""
     key = hash_bytes(address, length, address + length)
     hash32 = predicate_key(attribute, 16 + type_, key) & _LOW_32
     return find_predicate(m, type_ | attribute << 16, key, hash32, address, length, True)
@@ -304,7 +298,7 @@ def find_affix(m: int, attribute: int, type_: int, address: int, length: int) ->
 
 @compiled
 def _drop_one(m: int, predicate: int) -> bool:
-    """Uncount a use; tell whether it was the last."""
+    """Decrement a predicate's reference count, and return whether it reached zero."""
     uses = load32(m + P_USES + 4 * predicate) - 1
     store32(m + P_USES + 4 * predicate, uses)
     return uses == 0
@@ -332,10 +326,7 @@ def _free_predicate(m: int, predicate: int) -> None:
 
 @compiled
 def drop_predicate(m: int, predicate: int) -> None:
-    """Uncount a use; without uses the predicate is freed, and a set's members lose a use.
-
-    No cluster is filed under it then.
-    """
+    """Decrement a predicate's reference count. At zero, free it and release the members of a set."""
     if not _drop_one(m, predicate):
         return
     meta = load64(m + P_META + 8 * predicate)
@@ -351,7 +342,7 @@ def drop_predicate(m: int, predicate: int) -> None:
 
 @compiled
 def begin_filing(m: int, predicate: int) -> None:
-    """Make a predicate be marked for every publication, because a first cluster is filed under it."""
+    """Start evaluating a predicate eagerly for every publication, because a cluster is now filed under it."""
     meta = load64(m + P_META + 8 * predicate)
     attribute = meta >> 16
     if meta & 0xFF == SET:
@@ -375,7 +366,7 @@ def begin_filing(m: int, predicate: int) -> None:
 
 @compiled
 def end_filing(m: int, predicate: int) -> None:
-    """Undo `begin_filing`: no cluster is filed under the predicate any more."""
+    """Stop evaluating a predicate eagerly, because its last cluster was removed."""
     meta = load64(m + P_META + 8 * predicate)
     attribute = meta >> 16
     if meta & 0xFF == SET:
@@ -398,7 +389,7 @@ def end_filing(m: int, predicate: int) -> None:
 
 @compiled
 def is_true(m: int, predicate: int, payload: int) -> bool:
-    """Tell whether the publication at hand, whose attributes are set, makes a predicate true."""
+    """Return whether the current publication makes a predicate true, caching the result in LIVE."""
     stamp = load64(m + H_STAMP)
     live = load64(m + LIVE + 16 * predicate + 8)
     if live == stamp:

@@ -1,25 +1,18 @@
-"""Packed constraints: what `packing.py` makes of a filter, and what the index keeps of a conjunction.
+"""Builds, evaluates and frees records, the stored form of conjunctions.
 
-Both are sequences of words: an operation (type | attribute << 8 | extra << 32) and its arguments.
+The input and a record are both sequences of operations (type | attribute << 8 | extra << 32) and argument words:
 
-    input (`packing.py` writes it)                      record (this file writes it)
-    IN_EQUAL   extra kind; value                         TRUE       extra predicate
-    IN_SET     extra members | negated << 16; kinds      TRUE, or   extra predicate
-               mask; per member kind, value              NOT_IN     extra predicate; kinds mask
-    IN_STRING  extra negated | type << 1; value (bytes   TRUE, or   extra predicate
-               or packed condition)
-                                                         NOT_STRING extra predicate
-    IN_RANGE   low, high (doubles, rounded outwards,     RANGE      low, high
-               closed, infinite if none)
-    IN_EXACT   extra flags; low, high bits               EXACT      the same
-    IN_KINDS   extra mask                                KINDS      the same
-    IN_NEAR    extra longitude attribute | negated << 31 NEAR       the same
-               latitude, longitude, metres
+    input       extra                        arguments                   record operation
+    IN_EQUAL    value kind                   value                       TRUE (extra: predicate)
+    IN_SET      members | negated << 16      kind mask, (kind, value)*   TRUE, or NOT_IN with the kind mask
+    IN_STRING   negated | type << 1          affix or condition          TRUE or NOT_STRING
+    IN_RANGE                                 low, high (closed doubles)  RANGE
+    IN_EXACT    flags                        low bits, high bits         EXACT
+    IN_KINDS    kind mask                                                KINDS
+    IN_NEAR     longitude | negated << 31    latitude, longitude, metres NEAR
 
-A value is its bits, or for text and packed conditions a length and the bytes, padded to words.
-
-A double holds integers exactly up to 2**53. A bound beyond is rounded to the nearest double and closed, which rounds
-outwards because rounding never changes the order of two numbers; an EXACT beside the RANGE then has the last word.
+A value is one word, or length-prefixed bytes padded to words. A bound beyond 2**53 is rounded and closed, which can
+only widen the RANGE, and an additional EXACT operation makes the final decision.
 """
 
 from __future__ import annotations
@@ -77,7 +70,7 @@ EARTH_RADIUS_METRES = 6_371_008.8  # as in language/geo.py, whose formula `is_ne
 
 @compiled
 def arguments_of(type_: int) -> int:
-    """Return how many words follow a record's operation."""
+    """Return the number of argument words of a record operation."""
     if type_ in (RANGE, EXACT):
         return 2
     if type_ == NOT_IN:
@@ -89,7 +82,7 @@ def arguments_of(type_: int) -> int:
 
 @compiled
 def _add_equal(m: int, attribute: int, kind: int, at: int) -> tuple[int, int]:
-    """Use the EQUAL of a value of the input; returns (predicate, where the input goes on)."""
+    """Intern the EQUAL predicate for the input value at `at`. Return its id and the next input address."""
     if kind == TEXT:
         length = load64(at)
         predicate = predicates.add_predicate(m, EQUAL, TEXT, attribute, 0, at + 8, length, True)
@@ -100,7 +93,7 @@ def _add_equal(m: int, attribute: int, kind: int, at: int) -> tuple[int, int]:
 
 @compiled
 def _add_set(m: int, attribute: int, members: int, at: int) -> tuple[int, int]:
-    """Use the SET of the input's members; returns (predicate, where the input goes on)."""
+    """Intern the SET predicate for the input members at `at`. Return its id and the next input address."""
     start = m + S_SET
     for index in range(members):
         member, at = _add_equal(m, attribute, load64(at), at + 8)
@@ -111,13 +104,13 @@ def _add_set(m: int, attribute: int, members: int, at: int) -> tuple[int, int]:
         store32(start + 4 * place, member)
     predicate = predicates.add_predicate(m, SET, 0, attribute, 0, start, 4 * members, True)
     for index in range(members):
-        predicates.drop_predicate(m, load32(start + 4 * index))  # the set itself holds them
+        predicates.drop_predicate(m, load32(start + 4 * index))  # the set holds its own references
     return predicate, at
 
 
 @compiled
 def build(m: int, at: int, conjunction: int) -> int:
-    """Make a conjunction's record of the input at an address; returns where the input goes on."""
+    """Build a conjunction's record from the packed input at `at`, and return the next input address."""
     atoms = load64(at)
     at += 8
     start = m + S_RECORD
@@ -180,12 +173,12 @@ def build(m: int, at: int, conjunction: int) -> int:
 
 @compiled
 def destroy(m: int, conjunction: int) -> None:
-    """Free a conjunction's record and what only it used. The conjunction is in no cluster."""
+    """Free a conjunction's record, and release its predicates and attributes. Remove it from its cluster first."""
     record = load64(m + C_RECORD + 8 * conjunction)
     atoms = load64(m + record + RECORD_COUNT)
     start = m + S_RECORD
     at = m + record + RECORD_WORDS
-    # Dropping moves blocks, so the operations are copied first.
+    # Copy the operations first, because releasing predicates may move the record's block.
     for index in range(atoms):
         operation = load64(at)
         store64(start + 8 * index, operation)
@@ -204,7 +197,7 @@ def destroy(m: int, conjunction: int) -> None:
 
 @compiled
 def kind_bit(kind: int) -> int:
-    """Return the bit in a mask of kinds."""
+    """Return the bit that represents a value kind in a kind mask."""
     if kind == TEXT:
         return STRING_BIT
     if kind == BOOLEAN:
@@ -216,7 +209,7 @@ def kind_bit(kind: int) -> int:
 
 @compiled
 def compare_numbers(kind: int, bits: int, other_kind: int, other_bits: int) -> int:
-    """Return -1, 0 or 1 as the first number is below, equal to or above the second; exact. Both canonical."""
+    """Compare two canonical numbers exactly, and return -1, 0 or 1."""
     if kind == DOUBLE and other_kind == DOUBLE:
         left = double_of(bits)
         right = double_of(other_bits)
@@ -230,7 +223,7 @@ def compare_numbers(kind: int, bits: int, other_kind: int, other_bits: int) -> i
         flipped = bits ^ (-1 << 63)
         other_flipped = other_bits ^ (-1 << 63)
         return -1 if flipped < other_flipped else 1
-    # A canonical double is no whole number within 64 bits: it lies strictly between two of them or beyond all.
+    # A canonical double never equals a 64-bit integer: it has a fraction or is out of range.
     number = double_of(bits) if kind == DOUBLE else double_of(other_bits)
     whole_kind = other_kind if kind == DOUBLE else kind
     whole = other_bits if kind == DOUBLE else bits
@@ -268,7 +261,7 @@ def _is_exactly_within(m: int, attribute: int, flags: int, low: int, high: int) 
 
 @compiled
 def is_near(latitude: float, longitude: float, centre_latitude: float, centre_longitude: float, metres: float) -> bool:
-    """Tell the same as geo.is_near, in the same steps, so that the last bit agrees."""
+    """Return whether a point is within a circle. Mirrors `geo.is_near` step by step, for identical rounding."""
     if not (-90.0 <= latitude <= 90.0 and -180.0 <= longitude <= 180.0):
         return False
     turn = abs(longitude - centre_longitude)
@@ -284,7 +277,7 @@ def is_near(latitude: float, longitude: float, centre_latitude: float, centre_lo
 
 @compiled
 def holds(m: int, record: int, payload: int) -> bool:
-    """Tell whether all constraints of a record hold for the publication at hand, whose attributes are set."""
+    """Return whether the current publication satisfies all constraints of a record."""
     stamp = load64(m + H_STAMP)
     at = m + record + RECORD_WORDS
     for _ in range(load64(m + record + RECORD_COUNT)):

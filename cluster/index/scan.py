@@ -1,7 +1,6 @@
-"""The index's oracle: every subscription's normal form against every publication, in plain Python.
+"""A brute-force reference for the index, which tests every subscription against every publication.
 
-Slow and obvious on purpose; keep it so. It decodes publications by msgpack's own decoder and not by walk.py,
-so that the two check each other.
+Keep it simple. It decodes publications with the msgpack library, so that it also cross-checks `walk.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from cluster.language.normal import NormalForm
 
 
 class Scan:
-    """The same promises as `Index`, without an index."""
+    """A brute-force matcher with the same interface and results as `Index`."""
 
     def __init__(self) -> None:
         self._subscriptions: dict[int, tuple[int, NormalForm]] = {}
@@ -27,15 +26,15 @@ class Scan:
         self._subscriptions[subscription] = (client, normal_form)
 
     def add_encoded(self, subscription: int, normal_form: bytes, client: int) -> None:
-        """Add a subscription by its encoded normal form. Raises CodecError for bytes that are none."""
+        """Add a subscription from its encoded normal form. Raises CodecError if the encoding is invalid."""
         self.add(subscription, decode_normal(normal_form), client)
 
     def remove(self, subscription: int) -> bool:
-        """Remove a subscription; tell whether it was there."""
+        """Remove a subscription, and return whether it existed."""
         return self._subscriptions.pop(subscription, None) is not None
 
     def match(self, batch: DecodedBatch, room: Room | None = None) -> Hits:
-        """Return which publication matches which subscription; it has no use for a room."""
+        """Return the matching subscriptions of each publication in the batch. `buffer` is ignored."""
         del room
         rows: list[tuple[int, int, int]] = []
         for place, attributes in enumerate(batch.publications()):
@@ -54,14 +53,14 @@ class Scan:
         )
 
     def fold(self, units: int = 0) -> bool:
-        """Do nothing: there is no index to tend."""
+        """Do nothing, because a brute-force matcher needs no maintenance."""
         return False
 
     def check(self) -> None:
         """Do nothing: there is no index to check."""
 
     def memory_bytes(self) -> int:
-        """Return a rough size: 100 bytes a subscription, its normal form left out."""
+        """Return a rough estimate of 100 bytes per subscription, excluding its normal form."""
         return 100 * len(self._subscriptions)
 
     def __len__(self) -> int:

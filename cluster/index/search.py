@@ -1,12 +1,10 @@
-"""The match: each publication's values are set, the clusters they lead to searched, the hits read off in order.
+"""The main matching loop, in three phases per publication:
 
-    set     names and values are looked up (`setting.py`)
-    search  the clusters under each true predicate and each present attribute, and those under nothing (`blocks.py`)
-    read    the bits that the search left, by rank: that is the order of the output
+    set     look up the attributes, and mark the true predicates (`setting.py`)
+    search  search the clusters filed under those predicates and attributes, and the unkeyed clusters (`blocks.py`)
+    read    scan the hit bitmap, which yields the subscriptions in output order
 
-Publications go through in groups of 16 where that pays. Clusters that ask only for numbers within ranges are
-searched for the whole group at once (`_search_group`, `groups.py`); the others need what only the publication at
-hand has set.
+Clusters with only numeric ranges are searched for 16 publications at once when that is faster (`groups.py`).
 """
 
 from __future__ import annotations
@@ -66,28 +64,28 @@ from cluster.index.machine import (
 from cluster.index.structures import BY_ATTRIBUTE, KEY_ACCESS, KEY_COUNTS, KEY_WORDS
 from cluster.index.walk import W_COUNT, places_in
 
-_LEAF = 256  # order.LEAF
+_LEAF = 256  # must equal order.LEAF
 _WEIGHT_MAX = 1e200
-_GROUPED_FROM = 16  # leaves a publication
-_AHEAD = 256  # bytes of hits that are asked for before they are written
-_SLACK = 8  # rows that may be written behind the last
+_GROUPED_FROM = 16  # group search starts above this many leaves searched per publication
+_AHEAD = 256  # prefetch distance for writing hits, in bytes
+_SLACK = 8  # rows that `_read_leaf` may write past the last hit
 RUN_BYTES = 24
-# The head of what is found.
+# Field offsets in the result header.
 F_HITS, F_RUNS, F_HITS_AT, F_RUNS_AT, F_STOPPED, F_NEEDED, HITS_BYTES = 0, 8, 16, 24, 32, 40, 48
 _ALL_TOUCHED = 0x0101010101010101
 
 
 @compiled
 def _is_for_groups(key: int) -> bool:
-    """Tell whether a cluster asks for nothing but numbers within ranges."""
+    """Return whether a cluster has only numeric ranges, so that it is searched per publication group."""
     return load64(key + KEY_ACCESS) & 0xFF == BY_ATTRIBUTE and load32(key + KEY_COUNTS) > 0
 
 
 @compiled
 def _visit(m: int, slot: int, first: int, payload: int) -> int:
-    """Search the clusters of a list for the publication at hand, but for those that its group will search.
+    """Search a list of clusters for the current publication, skipping those that are searched per group.
 
-    Returns hits, doubles counted.
+    Returns the number of hits, including duplicates.
     """
     stamp = load64(m + H_STAMP)
     hits = 0
@@ -128,10 +126,9 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
 
 @compiled
 def _search_group(m: int, payload: int) -> int:
-    """Search the clusters that ask for numbers only, each for all publications of the group.
+    """Search the clusters with only numeric ranges for all publications of the current group.
 
-    Adds each publication's hits to its word in S_HITS. Returns how many leaves were looked at, those of each
-    publication counted.
+    Adds the hit counts to S_HITS, and returns the number of leaves searched, summed over the publications.
     """
     group = load64(m + H_GROUP)
     store64(m + S_LOOKED, 0)
@@ -170,7 +167,7 @@ def _search_group(m: int, payload: int) -> int:
 
 @compiled
 def _clear(m: int, slot: int) -> None:
-    """Clear a slot's bits without reading them off."""
+    """Discard the hits of a publication slot."""
     leaves = load64(m + H_LEAVES)
     for rank in range(leaves):
         store8(m + O_TOUCHED + TOUCHED_STEP * slot + rank, 0)
@@ -181,9 +178,9 @@ def _clear(m: int, slot: int) -> None:
 
 @compiled
 def _read_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Read a leaf's hits off and clear them; returns the row after the last.
+    """Write an order leaf's hits to the output from `row` on, clear its bits, and return the next row.
 
-    Eight at a time without asking, as a wrong guess of the processor costs more; what is too much is overwritten.
+    Writes eight ids at a time to avoid branch mispredictions, so it may write past the last hit.
     """
     base = m + O_SUBSCRIPTION + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
@@ -204,7 +201,7 @@ def _read_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
 
 @compiled
 def _count_leaf(m: int, slot: int, leaf: int) -> int:
-    """Return the hits of a leaf."""
+    """Count a publication slot's hits in one order leaf."""
     count = 0
     for index in range(_LEAF // 64):
         count += count_bits(load64(m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)))
@@ -213,7 +210,7 @@ def _count_leaf(m: int, slot: int, leaf: int) -> int:
 
 @compiled
 def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Read a leaf's hits off as `_read_leaf` does, but one by one: nothing is read or written behind the last."""
+    """Like `_read_leaf`, but write one id at a time and never past the last hit."""
     base = m + O_SUBSCRIPTION + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
         word = m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)
@@ -228,9 +225,9 @@ def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
 
 @compiled
 def _read_together(m: int, slots: int, subscriptions: int) -> None:
-    """Read the hits of several slots off, for which there are their rows, and clear them.
+    """Write the hits of several publication slots to their reserved output rows, and clear their bits.
 
-    Leaf by leaf, so that a leaf's ids come from memory once and not once a slot.
+    Proceeds leaf by leaf, so that each leaf's ids are loaded from memory only once.
     """
     leaves = load64(m + H_LEAVES)
     leaf = load32(m + O_LEAVES)
@@ -248,7 +245,7 @@ def _read_together(m: int, slots: int, subscriptions: int) -> None:
             ahead = subscriptions + 8 * row + _AHEAD
             for line in range(0, _AHEAD, 64):
                 prefetch_to_write(ahead + line)
-            # Behind a slot's last row lies what another one has written.
+            # The fast reader may overrun, so use it only well before the next slot's rows.
             if row + _LEAF + _SLACK <= load64(m + S_END_ROW + 8 * slot):
                 row = _read_leaf(m, slot, leaf, subscriptions, row)
             else:
@@ -259,7 +256,7 @@ def _read_together(m: int, slots: int, subscriptions: int) -> None:
 
 @compiled
 def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> int:
-    """Write that from a row on hits are of a publication and a client; returns the number of runs."""
+    """Append a run (publication, client, first row), and return the new number of runs."""
     at = runs + RUN_BYTES * count
     store64(at, publication)
     store64(at + 8, client)
@@ -271,9 +268,9 @@ def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> 
 def _read_mixed(
     m: int, slot: int, leaf: int, publication: int, runs: int, count: int, client: int, row: int
 ) -> tuple[int, int]:
-    """Write the runs of a leaf with several clients, whose first hit comes to `row`.
+    """Append the runs of an order leaf that has several clients, without clearing its hits.
 
-    client: that of the hit before, -1 for none. The hits stay. Returns the number of runs and the last hit's client.
+    `client` is the previous hit's client, or -1. Returns the new number of runs and the last hit's client.
     """
     base = m + O_CLIENT + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
@@ -290,9 +287,9 @@ def _read_mixed(
 
 @compiled
 def _take_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int, later: bool, few: bool) -> int:
-    """Read a leaf's hits off, or only count them; returns the row after the last.
+    """Write an order leaf's hits, or only count them if `later`, and return the next row.
 
-    few: one or two are likely, so that the ids which `_read_leaf` looks at in vain would cost more than a wrong guess.
+    `few` selects the one-by-one reader, which is faster for one or two hits.
     """
     if later:
         return row + _count_leaf(m, slot, leaf)
@@ -303,17 +300,14 @@ def _take_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int, later
 
 @compiled
 def _has_hits(m: int, slot: int, leaf: int) -> bool:
-    """Tell whether a leaf has hits."""
+    """Return whether a publication slot has any hit in an order leaf."""
     bits = m + O_BITS + BITS_STEP * slot + (_LEAF // 8) * leaf
     return load64(bits) | load64(bits + 8) | load64(bits + 16) | load64(bits + 24) != 0
 
 
 @compiled
 def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
-    """Ask for what reading the touched leaves off will look at: ids, and first and last clients.
-
-    All of it comes from all over memory.
-    """
+    """Prefetch the subscription ids and the first and last clients of the touched order leaves."""
     touches = m + O_TOUCHED + TOUCHED_STEP * slot
     for group in range((leaves + 7) >> 3):
         touched = load64(touches + 8 * group)
@@ -333,11 +327,11 @@ def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
 def _read(
     m: int, slot: int, publication: int, hits: int, subscriptions: int, runs: int, row: int, count: int, later: bool
 ) -> tuple[int, int]:
-    """Read the hits off in order, into rows from `row` on, and clear them.
+    """Write one publication's hits and runs from `row` on. Return the next row and the number of runs.
 
-    hits:  how many there are, doubles counted.
-    later: only write their runs; `_read_together` does the rest.
-    Returns the row after the last and the number of runs.
+    Args:
+        hits: The number of hits, including duplicates.
+        later: Write only the runs, and leave the ids to `_read_together`.
     """
     leaves = load64(m + H_LEAVES)
     all_ = load64(m + S_READ_ALL + 8 * slot) != 0
@@ -376,7 +370,7 @@ def _read(
 
 @compiled
 def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> int:
-    """Set a publication's values and search all clusters that are not for groups; returns hits."""
+    """Load a publication's values and search the clusters that are not searched per group. Return the hit count."""
     begin = load64(start)
     attributes = load64(start + 8) - begin
     present, active = setting.set_values(m, slot, payload, entries + ENTRY_BYTES * begin, attributes)
@@ -401,13 +395,11 @@ def match(
     result: int,
     capacity: int,
 ) -> int:
-    """Match a batch's publications from the first on; returns the number of hits.
+    """Match a batch's publications from index `first` on, and return the number of hits.
 
-    words: what `walk` has written of the whole batch.
-    Writes to `result` a head: the numbers of hits and of runs, where these are, the publication where it stopped (their
-    number: all done) and an upper bound of that one's hits. Behind it lie the hits' subscriptions, and behind
-    `capacity` places for these a run for each publication and client: the two, and the place of their first hit.
-    Stops before the first publication whose hits may not fit; there is room for as many runs.
+    Writes a header (the F_* fields) to `result`, then `capacity` words for subscription ids, then the runs. Stops
+    before the first publication whose hits may not fit; the header has its index and an upper bound on its hits.
+    `words` is the output of `walk`.
     """
     count = load64(words + W_COUNT)
     starts, reasons, entries = places_in(words)
@@ -428,7 +420,7 @@ def match(
             if load64(reasons + 8 * (place + slot)) == 0:
                 hits = _search_one(m, slot, payload, entries, starts + 8 * (place + slot))
             store64(m + S_HITS + 8 * slot, hits)
-        # With few leaves the slots' own bits cost more than is won by staying with a cluster.
+        # With few leaves per publication, separate hit bitmaps cost more than group search saves.
         store64(m + H_GROUPING, 1 if _search_group(m, payload) > _GROUPED_FROM * size else 0)
         groups.read_marks(m, size)
         together = 0

@@ -1,8 +1,7 @@
-"""What a publication says: its names and values looked up, what is present or true stamped with its number.
+"""Loads a publication's values into the index, and stamps its attributes and true predicates in LIVE.
 
-Publications are searched in groups (`search.py`), so each has a slot in its group. Most of what is set here
-is valid until the next publication is set; only the rows of numbers (A_ROW, one number a slot) stay for the
-whole group.
+This state is valid until the next publication is loaded. Only the numeric values in A_ROW last for the whole group of
+publications that is searched together.
 """
 
 from __future__ import annotations
@@ -63,9 +62,9 @@ from cluster.index.structures import CACHE_SLOTS, PLAIN
 
 _NAN = float("nan")
 _LOW_32 = 0xFFFFFFFF
-_GROWTH = 1.0 + 1.0 / 8192.0  # the weight of a publication: after 5,700 newer ones one counts half
+_GROWTH = 1.0 + 1.0 / 8192.0  # weight growth per publication, which gives the statistics a half-life of 5,700
 
-# The cache of string values: which filed string conditions does this value make true?
+# Limits of the cache that maps a string value to the filed string conditions it satisfies.
 _CACHE_BYTES_MAX = 16 << 20
 _CACHED_VALUE_MAX = 1024
 _CACHED_TRUE_MAX = 4096
@@ -73,9 +72,9 @@ _CACHED_TRUE_MAX = 4096
 
 @compiled
 def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, active: int) -> int:
-    """Mark the filed string conditions that a value makes true and append them to the active predicates.
+    """Mark the filed string conditions that a value satisfies, append them to S_ACTIVE, and return its new length.
 
-    A condition is evaluated once for a distinct value, as long as the value stays in the cache.
+    Results are cached per distinct value.
     """
     stamp = load64(m + H_STAMP)
     version = load64(m + A_VERSION + 8 * attribute) << 24 | attribute
@@ -117,7 +116,7 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
 
 @compiled
 def forget(m: int, slot: int) -> None:
-    """Empty a slot of the cache."""
+    """Evict an entry from the string value cache."""
     ref = load64(slot + 16)
     if ref:
         size = 16 + (load32(m + ref + 8) + 7) // 8 * 8 + 4 * load32(m + ref + 12)
@@ -128,7 +127,7 @@ def forget(m: int, slot: int) -> None:
 
 @compiled
 def _remember(m: int, slot: int, key: int, version: int, text: int, length: int, found: int) -> int:
-    """Keep the conditions in S_TRUE as those that a value makes true; returns the block."""
+    """Cache the conditions in S_TRUE for a string value, evicting entries as needed. Return the block's ref."""
     forget(m, slot)
     size = 16 + (length + 7) // 8 * 8 + 4 * found
     while load64(m + H_CACHE_BYTES) + size > _CACHE_BYTES_MAX:
@@ -150,7 +149,7 @@ def _remember(m: int, slot: int, key: int, version: int, text: int, length: int,
 
 @compiled
 def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -> int:
-    """Mark the PREFIXes and SUFFIXes that a string has; append the filed ones to the active predicates."""
+    """Mark the PREFIX and SUFFIX predicates that a string satisfies, and append the filed ones to S_ACTIVE."""
     stamp = load64(m + H_STAMP)
     weight = load_double(m + H_WEIGHT)
     ref = m + load64(m + A_AFFIXES + 8 * attribute)
@@ -175,7 +174,7 @@ def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -
 
 @compiled
 def _put_in_row(m: int, attribute: int, slot: int, number: float) -> None:
-    """Write a number into the attribute's row of the present group, begun anew if need be."""
+    """Store a publication's number in the attribute's row for the current group, resetting a stale row first."""
     row = m + A_ROW + 8 * SLOTS * attribute
     group = load64(m + H_GROUP)
     if load64(m + A_GROUP + 8 * attribute) != group:
@@ -190,9 +189,9 @@ def _put_in_row(m: int, attribute: int, slot: int, number: float) -> None:
 
 @compiled
 def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> tuple[int, int]:
-    """Set a publication's values, as the one in `slot`.
+    """Load the values of the publication in `slot`, and mark the predicates that it makes true.
 
-    Returns how many attributes are in S_PRESENT and how many predicates in S_ACTIVE.
+    Returns the number of attributes in S_PRESENT and the number of predicates in S_ACTIVE.
     """
     stamp = load64(m + H_STAMP) + 1
     store64(m + H_STAMP, stamp)
@@ -213,13 +212,13 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
             store64(m + LIVE + 16 * attribute, stamp)
             store32(m + S_PRESENT + 4 * present, attribute)
             present += 1
-        # A name that comes twice: the last value counts, because tokens are looked up only below.
+        # For a repeated name the last value wins, because predicates are looked up only in the second pass.
         kind = place >> 48
         store64(m + A_KIND + 8 * attribute, kind)
         store64(m + A_BITS + 8 * attribute, load64(at + 16))
         other = load64(at + 24)
         if kind == TEXT:
-            store64(m + A_NUMBER + 8 * attribute, other)  # the hash, until the second pass has used it
+            store64(m + A_NUMBER + 8 * attribute, other)  # temporarily holds the string's hash for the second pass
         else:
             number = double_of(other) if kind > BOOLEAN else _NAN
             store_double(m + A_NUMBER + 8 * attribute, number)
@@ -267,7 +266,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
 
 @compiled
 def fade(m: int) -> None:
-    """Scale all weights down, long before they overflow; once in millions of publications."""
+    """Rescale the decayed selectivity counts to prevent overflow. Needed once every few million publications."""
     scale = 1.0 / load_double(m + H_WEIGHT)
     store_double(m + H_WEIGHT, 1.0)
     store_double(m + H_TOTAL, load_double(m + H_TOTAL) * scale)

@@ -1,7 +1,4 @@
-"""Strings as bytes: equality, order, and the conditions starts_with, ends_with, contains, like and ranges.
-
-`conditions.py` has the form in which a condition is packed.
-"""
+"""Comparison and pattern matching of UTF-8 strings. `conditions.py` describes the encoding of conditions."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from cluster.index.machine import load8, load64, store8, store64
 
 @compiled
 def equal(left: int, right: int, length: int) -> bool:
-    """Compare bytes."""
+    """Return whether `length` bytes at two addresses are equal."""
     while length >= 8:
         if load64(left) != load64(right):
             return False
@@ -27,7 +24,7 @@ def equal(left: int, right: int, length: int) -> bool:
 
 @compiled
 def copy(source: int, target: int, length: int) -> None:
-    """Copy bytes."""
+    """Copy `length` bytes from one address to another."""
     while length >= 8:
         store64(target, load64(source))
         source += 8
@@ -39,7 +36,7 @@ def copy(source: int, target: int, length: int) -> None:
 
 @compiled
 def compare(left: int, left_length: int, right: int, right_length: int) -> int:
-    """Return a number below, equal to or above 0 as left is before, equal to or after right."""
+    """Compare two byte strings lexicographically, like C's `memcmp`: the result is negative, zero or positive."""
     for index in range(min(left_length, right_length)):
         difference = load8(left + index) - load8(right + index)
         if difference:
@@ -49,7 +46,7 @@ def compare(left: int, left_length: int, right: int, right_length: int) -> int:
 
 @compiled
 def holds(condition: int, size: int, text: int, length: int) -> bool:
-    """Tell whether a string satisfies a packed condition of `size` bytes."""
+    """Return whether a string satisfies an encoded condition of `size` bytes."""
     if load8(condition) == RANGE:
         flags = load8(condition + 1)
         low_length = load64(condition + 8)
@@ -72,7 +69,7 @@ def _element(piece: int, index: int) -> int:
 
 @compiled
 def _at(piece: int, elements: int, text: int, start: int, end: int) -> int:
-    """Return where the piece ends if it lies at `start` of the text, else -1."""
+    """Match a pattern piece at `start`, and return the end position, or -1 if it does not match."""
     place = start
     for index in range(elements):
         if place >= end:
@@ -94,7 +91,7 @@ def _at(piece: int, elements: int, text: int, start: int, end: int) -> int:
 
 @compiled
 def _find(piece: int, elements: int, wild: bool, text: int, start: int, end: int) -> int:
-    """Return where the piece, leftmost in text[start:end], ends; -1 where it does not lie there."""
+    """Find the leftmost match of a pattern piece in text[start:end], and return its end position, or -1."""
     if wild:
         for place in range(start, end):
             found = _at(piece, elements, text, place, end)
@@ -127,7 +124,7 @@ def _pieces_hold(condition: int, text: int, length: int) -> bool:
             if start < 0 or (pieces == 1 and start != length):
                 return False
         elif index == pieces - 1:
-            # The last piece ends with the text: count its characters back from the end.
+            # The last piece is anchored at the end of the text, so match it backwards.
             place = length
             for other in range(elements - 1, -1, -1):
                 if place <= start:

@@ -1,4 +1,4 @@
-"""Numbers that describe the index's structures in the mapping, for the compiled code and for `check.py`."""
+"""Field offsets and type codes of the index's data structures, shared by the compiled code and `check.py`."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ PLAIN, LEAF, NODE = 0, 1, 2
 FAN = 64
 COLUMNS_MAX = 16
 B_COUNT, B_CAPACITY, B_PARENT, B_CLUSTER, B_RESIDUE, B_ITEMS = 8, 12, 16, 24, 32, 40
-CODES_BYTES = 16 + 2 * FAN  # of a column of a leaf of 64, see `tiles.codes_at`
-LOWER, UPPER = 0, 1  # sides of a column
+CODES_BYTES = 16 + 2 * FAN  # bytes of codes per column in a 64-entry leaf; see `tiles.codes_at`
+LOWER, UPPER = 0, 1  # whether a column holds lower or upper bounds
 
-# A cluster's key, in its block and in S_KEY: columns | others << 32; access type | number << 8; others; columns as
-# attribute << 1 | side.
+# A cluster key's words: `column count | predicate count << 32`, `access type | id << 8`, the extra predicates, and the
+# columns as `attribute << 1 | side`.
 KEY_COUNTS, KEY_ACCESS, KEY_WORDS = 8, 16, 24
 BY_NOTHING, BY_ATTRIBUTE, BY_PREDICATE, BY_ATTRIBUTE_RESIDUE = 0, 1, 2, 3
 
-# A record's block, see records.py: word 0 the pool's, word 1 its number of constraints; and the constraints' types.
+# Field offsets of a record block (word 0 belongs to the pool), and the record operations. See records.py.
 RECORD_COUNT, RECORD_WORDS = 8, 16
 TRUE, RANGE, KINDS, EXACT, NOT_IN, NOT_STRING, NEAR = range(1, 8)
 
 BODY_BYTES_MAX = POOL_SIZES[-1] - 16
-"""The largest name, string, packed condition, and record of a conjunction."""
-OPERATIONS_MAX = BODY_BYTES_MAX // 32  # of a conjunction; the longest, NEAR, takes four words of a record
+"""Maximum size of an attribute name, a string, an encoded condition, or a conjunction's record."""
+OPERATIONS_MAX = BODY_BYTES_MAX // 32  # per conjunction; the largest operation, NEAR, takes 32 bytes
 
 CACHE_SLOTS = 4096
-"""Of the cache of string values, see setting.py."""
+"""Number of entries in the string value cache; see setting.py."""

@@ -1,8 +1,7 @@
-"""Hash tables that grow and shrink by one bucket at a time (linear hashing), so that no insertion ever rebuilds one.
+"""Linear hash tables, which grow and shrink one bucket at a time and never rehash everything at once.
 
-A table is three 32-bit tables of the layout: heads (by bucket), nexts and hashes (by item), and a header word that
-counts buckets. Chains end in 0. About one item a bucket.
-Source: Litwin, Linear hashing, VLDB 1980.
+A table consists of three u32 arrays, `heads` (by bucket), `nexts` and `hashes` (by item), and a header word `cell` with
+the bucket count. Chains end in 0, and the load factor is at most about 1. Source: Litwin, Linear hashing, VLDB 1980.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def first(m: int, cell: int, heads: int, hash32: int) -> int:
 
 @compiled
 def insert(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, hash32: int, items: int) -> None:
-    """Insert an item; `items` counts it already."""
+    """Insert an item, splitting a bucket if needed. `items` is the item count after the insertion."""
     buckets = load64(m + cell)
     if buckets == 0:
         buckets = _BUCKETS_MIN
@@ -69,13 +68,13 @@ def insert(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, ha
 
 @compiled
 def remove(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, items: int) -> None:
-    """Remove an item; `items` no longer counts it."""
+    """Remove an item, merging buckets if needed. `items` is the item count after the removal."""
     buckets = load64(m + cell)
     at = m + heads + 4 * bucket_of(load32(m + hashes + 4 * item), buckets)
     while load32(at) != item:
         at = m + nexts + 4 * load32(at)
     store32(at, load32(m + nexts + 4 * item))
-    for _ in range(2):  # two, so that the buckets keep up with the items
+    for _ in range(2):  # merge up to two buckets, so that shrinking keeps pace with removals
         if buckets <= _BUCKETS_MIN or items >= buckets // 2:
             break
         half = 8
@@ -94,7 +93,7 @@ def remove(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, it
 
 @compiled
 def rename(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, new: int) -> None:
-    """Give an item another number; the caller has copied its entry in `nexts` and `hashes`."""
+    """Change an item's id in its hash chain. The caller has already copied its `nexts` and `hashes` entries."""
     at = m + heads + 4 * bucket_of(load32(m + hashes + 4 * item), load64(m + cell))
     while load32(at) != item:
         at = m + nexts + 4 * load32(at)

@@ -1,31 +1,25 @@
-"""Clusters: conjunctions filed under the same key, in a tree of blocks of 64 whose bounds prune whole blocks at once.
+"""Clusters: conjunctions with the same key, stored in an R-tree with a fan-out of 64.
 
-A cluster's key says what its conjunctions have in common:
+A cluster's key consists of:
 
-    access   what leads to it: a predicate, the presence of an attribute, or nothing (it is visited always). By an
-             attribute with columns, entries with a residue and entries without lie in clusters of their own: the
-             latter ask for nothing but numbers within ranges, and are searched for many publications at once
-    others   predicates that must be true besides
-    columns  (attribute, side): each entry has a bound in each column; side LOWER: value >= bound, UPPER: value <= bound
+    access   the predicate or attribute that leads a publication to the cluster, or nothing (always visited)
+    others   further predicates that must be true
+    columns  (attribute, side) pairs. Each entry has a bound per column: LOWER means value >= bound, UPPER value <=
+        bound
 
-An entry is in a leaf: its conjunction, its guard, its bounds by column, and whether it has a residue
-(constraints beyond the key, verified from its record; the guard is one of them that is cheap to look at
-first). Leaves hold 4, 16 or 64 entries, a node 8 or 64 children with the least and greatest bound of each
-column below. So one vector comparison per column says which of 64 entries hold, which of 64 children may hold
-some, and which hold all of theirs (those are taken without a look).
+A leaf holds 4, 16 or 64 entries. An entry has a conjunction, its bounds, and a flag for a residue: constraints beyond
+the key, which are verified from the record after a cheap guard test. Range-only entries get separate clusters, which
+`groups.py` searches. A node holds 8 or 64 children with each column's minimum and maximum bound. One vector comparison
+per column finds the matching entries, or the children that match partly or entirely.
 
-A leaf of 64 also keeps each bound as a code, one byte: where the bound lies between the leaf's least and
-greatest, in 255 steps; and as a second byte, where it lies in its step. Coding never changes the order of two numbers,
-so different codes decide a comparison, and only bounds with the value's own code are compared as doubles. 64 codes are
-one cache line, the doubles are eight: searching is bound by memory.
+Searching is memory-bound, so a 64-entry leaf also stores each bound quantised to a one-byte code and a second, finer
+byte. Quantisation is monotonic, so the exact doubles are read only when the codes are equal.
 
-The tree is kept as in an R-tree or B-tree: an entry goes where bounds widen least; a full block splits in two
-at the median of one column; a leaf that gets thin is dissolved. Every change costs at most a few blocks of
-work: there is no delta to fold in and no pause. The column to split is the attribute whose bounds are spread
-widest in relation to its intervals' own width, because below that width further splits exclude nothing.
+An entry is inserted where the bounds widen least. A full block splits at the median of the column with the largest
+spread relative to its interval widths, and an underfull leaf's entries are reinserted. Each change touches only a few
+blocks.
 
-Source: tiles as in sort-tile-recursive packing (Leutenegger et al., ICDE 1997), kept incrementally as in
-Guttman's R-trees.
+Sources: sort-tile-recursive packing (Leutenegger et al., ICDE 1997); Guttman's R-trees.
 """
 
 from __future__ import annotations
@@ -90,8 +84,8 @@ from cluster.index.structures import (
 )
 from cluster.index.walk import hash_bytes
 
-THIN = 12  # a leaf of at most this many entries is dissolved
-_NARROW = 8  # children of a small node
+THIN = 12  # a leaf with at most this many entries is dissolved, and its entries reinserted
+_NARROW = 8  # capacity of a small node
 _LEAST = -1.7976931348623157e308
 _GREATEST = 1.7976931348623157e308
 
@@ -107,7 +101,7 @@ def key_columns(m: int, key: int) -> int:
 
 @compiled
 def key_others(m: int, key: int) -> int:
-    """Return the number of predicates of a key besides its access."""
+    """Return the number of predicates in a cluster key, excluding its access predicate."""
     return load32(m + key + KEY_COUNTS + 4)
 
 
@@ -119,7 +113,7 @@ def columns_at(m: int, key: int) -> int:
 
 @compiled
 def _list_head(m: int, access: int) -> int:
-    """Return the address of the list of clusters with this access."""
+    """Return the address of the head of the cluster list for an access predicate or attribute."""
     type_ = access & 0xFF
     if type_ in (BY_ATTRIBUTE, BY_ATTRIBUTE_RESIDUE):
         return m + A_CLUSTERS + 4 * (access >> 8)
@@ -130,7 +124,7 @@ def _list_head(m: int, access: int) -> int:
 
 @compiled
 def find_cluster(m: int, make: bool) -> int:
-    """Return the cluster whose key is in S_KEY, made if asked, or 0."""
+    """Return the cluster whose key is in S_KEY. If there is none, create it if `make`, or else return 0."""
     size = 16 + 8 * (key_columns(m, S_KEY) + key_others(m, S_KEY))
     start = m + S_KEY + KEY_COUNTS
     hash32 = hash_bytes(start, size, start + size) & 0xFFFFFFFF
@@ -194,51 +188,50 @@ def _free_cluster(m: int, cluster: int) -> None:
 
 @compiled
 def _column(leaf: int, capacity: int, columns: int, column: int) -> int:
-    """Return where a column of a leaf starts."""
+    """Return the offset of a column's bounds in a leaf."""
     start = leaf + B_ITEMS + 8 * capacity + 8 * capacity * column
     return start + CODES_BYTES * columns if capacity == FAN else start
 
 
 @compiled
 def _bounds(node: int, capacity: int, column: int) -> int:
-    """Return where a node's least bounds of a column start; the greatest follow 8 * capacity bytes behind."""
+    """Return the offset of a column's minimum bounds in a node. The maxima follow after 8 * capacity bytes."""
     return node + B_ITEMS + 8 * capacity + 16 * capacity * column
 
 
 @compiled
 def codes_at(leaf: int) -> int:
-    """Return where a leaf of 64 has its codes: beside its entries, so that a search comes to few pages.
+    """Return the offset of a 64-entry leaf's codes, which follow its entries for locality.
 
-    First the range's start and scale of each column, then 64 bytes a column, then 64 bytes a column of finer steps.
+    The layout is (start, scale) per column, then 64 code bytes per column, then 64 fine code bytes per column.
     """
     return leaf + B_ITEMS + 8 * FAN
 
 
 @compiled
 def bounds_at(leaf: int, columns: int) -> int:
-    """Return where a leaf of 64 has its bounds, 64 doubles a column."""
+    """Return the offset of a 64-entry leaf's exact bounds, 64 doubles per column."""
     return leaf + B_ITEMS + 8 * FAN + CODES_BYTES * columns
 
 
 @compiled
 def fine_code_of(value: float, start: float, scale: float) -> int:
-    """Return a value's code << 8 and its finer step: a code of 1 to 254 within the range, 0 below, 255 above, but for
-    rounding.
+    """Quantise a value monotonically to `code << 8 | fine code`.
 
-    Exact in one respect, the one that counts: it never falls as the value rises.
+    Apart from rounding, the code is 1 to 254 within the leaf's range, 0 below it and 255 above it.
     """
     return int(min(max((value - start) * scale + 1.0, 0.0), 255.0) * 256.0)
 
 
 @compiled
 def code_of(value: float, start: float, scale: float) -> int:
-    """Return a value's code, one byte."""
+    """Quantise a value to its one-byte code."""
     return fine_code_of(value, start, scale) >> 8
 
 
 @compiled
 def _set_codes(m: int, leaf: int, columns: int, column: int) -> None:
-    """Code a column of a leaf of 64 anew, over the range of its bounds."""
+    """Requantise one column of a 64-entry leaf over the current range of its bounds."""
     count = load32(m + leaf + B_COUNT)
     at = m + _column(leaf, FAN, columns, column)
     least = _GREATEST
@@ -261,7 +254,7 @@ def _set_codes(m: int, leaf: int, columns: int, column: int) -> None:
 
 @compiled
 def _add_codes(m: int, leaf: int, columns: int, place: int) -> None:
-    """Code the bounds of the last entry of a leaf of 64."""
+    """Quantise the bounds of the entry just appended to a 64-entry leaf."""
     ranges = m + codes_at(leaf)
     for column in range(columns):
         value = load_double(m + _column(leaf, FAN, columns, column) + 8 * place)
@@ -269,7 +262,7 @@ def _add_codes(m: int, leaf: int, columns: int, place: int) -> None:
         store8(ranges + 16 * columns + FAN * column + place, code >> 8)
         store8(ranges + 16 * columns + FAN * (columns + column) + place, code)
         if code >> 8 == 0 or code >> 8 == 255:
-            _set_codes(m, leaf, columns, column)  # stretch the range
+            _set_codes(m, leaf, columns, column)  # the bound is outside the quantised range
 
 
 @compiled
@@ -305,7 +298,7 @@ def _place_in_parent(m: int, block: int) -> int:
 
 @compiled
 def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns: int) -> None:
-    """Copy an entry to a place of a leaf (perhaps the same) and tell its conjunction; codes only in the same leaf."""
+    """Copy an entry to index `new` of the leaf `target`, and update C_LEAF. Codes are copied only within a leaf."""
     conjunction = load32(m + source + B_ITEMS + 4 * place)
     from_capacity = load32(m + source + B_CAPACITY)
     capacity = load32(m + target + B_CAPACITY)
@@ -327,7 +320,7 @@ def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns:
 
 @compiled
 def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
-    """Move a leaf's entries to one of another capacity; returns it."""
+    """Reallocate a leaf with another capacity, and return its new ref."""
     cell = load64(m + leaf) & ~7
     cluster = load64(m + leaf + B_CLUSTER)
     new = _make_leaf(m, cluster, columns, capacity, cell, load64(m + leaf + B_PARENT))
@@ -339,17 +332,14 @@ def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
         for column in range(columns):
             _set_codes(m, new, columns, column)
     store64(m + H_WORK, load64(m + H_WORK) + count * (columns + 1))
-    # The new block is of another size class, so that it is not the one that moves.
+    # The new leaf is in another size class, so this release cannot move it.
     release(m, leaf)
     return new
 
 
 @compiled
 def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
-    """Move a node's children to one of another capacity.
-
-    Returns the old ref of the block that moved into its place, or 0.
-    """
+    """Reallocate a node with another capacity. Return the old ref of the block moved into its place, or 0."""
     cell = load64(m + node) & ~7
     cluster = load64(m + node + B_CLUSTER)
     new = _make_node(m, cluster, columns, capacity, cell, load64(m + node + B_PARENT))
@@ -373,7 +363,7 @@ def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
 
 @compiled
 def _set_bounds(m: int, node: int, place: int, child: int, columns: int) -> bool:
-    """Write a child's exact bounds into its node; tell whether they changed."""
+    """Recompute a child's bounds in its parent node, and return whether they changed."""
     count = load32(m + child + B_COUNT)
     is_leaf = load64(m + child) & 7 == LEAF
     capacity = load32(m + child + B_CAPACITY)
@@ -398,7 +388,7 @@ def _set_bounds(m: int, node: int, place: int, child: int, columns: int) -> bool
 
 @compiled
 def _adopt(m: int, node: int, child: int, columns: int) -> None:
-    """Append a child to a node that has room, bounds included."""
+    """Append a child and its bounds to a node that is not full."""
     place = load32(m + node + B_COUNT)
     store32(m + node + B_COUNT, place + 1)
     own(m, child, node + B_ITEMS + 8 * place)
@@ -417,7 +407,7 @@ def _set_bounds_upwards(m: int, block: int, columns: int) -> None:
 
 @compiled
 def _sort(m: int, count: int) -> None:
-    """Sort the (double, place) pairs in S_SORT by the double. At most 64, so that insertion is best."""
+    """Insertion-sort the (double, index) pairs in S_SORT, of which there are at most 64."""
     start = m + S_SORT
     for index in range(1, count):
         value = load_double(start + 16 * index)
@@ -433,7 +423,7 @@ def _sort(m: int, count: int) -> None:
 
 @compiled
 def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
-    """Return the column whose bounds are spread widest in relation to its attribute's intervals."""
+    """Return the column with the largest spread of bounds relative to the width of its attribute's intervals."""
     count = load32(m + block + B_COUNT)
     is_leaf = load64(m + block) & 7 == LEAF
     capacity = load32(m + block + B_CAPACITY)
@@ -467,7 +457,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
                 difference = 0.5 * load_double(other + 8 * index) - 0.5 * load_double(low + 8 * index)
                 width += abs(difference) / count
         elif root != block:
-            # One side only: the interval reaches to where the values end; take the cluster's own extent for that.
+            # A one-sided interval has no width, so estimate it from the cluster's extent.
             width = 0.5 * _extent(m, root, column)
         else:
             width = 0.5 * spread
@@ -481,7 +471,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
 
 @compiled
 def _upper_half(m: int, block: int, key: int, columns: int) -> int:
-    """Return a mask of the half of a block's 64 items that goes to a new block."""
+    """Return a bitmask of the 32 items that move to a new block when a full block is split."""
     column = _column_to_split(m, block, key, columns)
     is_leaf = load64(m + block) & 7 == LEAF
     low = m + (_column(block, FAN, columns, column) if is_leaf else _bounds(block, FAN, column))
@@ -499,7 +489,7 @@ def _upper_half(m: int, block: int, key: int, columns: int) -> int:
 
 @compiled
 def _split_node(m: int, node: int, key: int, columns: int) -> None:
-    """Split a full node whose parent has room."""
+    """Split a full node in two. Its parent must not be full."""
     mask = _upper_half(m, node, key, columns) if columns else -1 << (FAN // 2)
     parent = load64(m + node + B_PARENT)
     place = load32(m + parent + B_COUNT)
@@ -526,9 +516,9 @@ def _split_node(m: int, node: int, key: int, columns: int) -> None:
 
 @compiled
 def _make_room(m: int, block: int, key: int, columns: int) -> int:
-    """Make a block's parent exist and have room for one more child, splitting nodes above as needed.
+    """Ensure that a block has a parent with a free child slot, splitting ancestors as needed.
 
-    Returns the block, which may have moved.
+    Returns the block's ref, which may have changed.
     """
     cluster = load64(m + block + B_CLUSTER)
     while True:
@@ -558,14 +548,14 @@ def _make_room(m: int, block: int, key: int, columns: int) -> int:
 
 @compiled
 def _split_leaf(m: int, leaf: int, key: int, columns: int) -> int:
-    """Split a full leaf; returns the leaf for the entry whose bounds are in S_VALUES."""
+    """Split a full leaf, and return the half that best fits the new entry in S_VALUES."""
     leaf = _make_room(m, leaf, key, columns)
     parent = load64(m + leaf + B_PARENT)
     place = load32(m + parent + B_COUNT)
     cell = parent + B_ITEMS + 8 * place
     cluster = load64(m + leaf + B_CLUSTER)
     if columns == 0:
-        # All entries are alike: leave this leaf full and begin another.
+        # Without columns there is nothing to split by, so start a new leaf.
         store32(m + parent + B_COUNT, place + 1)
         return _make_leaf(m, cluster, columns, FAN, cell, parent)
     mask = _upper_half(m, leaf, key, columns)
@@ -594,7 +584,7 @@ def _split_leaf(m: int, leaf: int, key: int, columns: int) -> int:
 
 @compiled
 def _widening(m: int, node: int, place: int, column: int, value: float) -> float:
-    """Return half of how far a child's bounds must widen to hold a value."""
+    """Return how much a child's bounds must widen to include a value, halved to avoid overflow."""
     capacity = load32(m + node + B_CAPACITY)
     at = m + _bounds(node, capacity, column) + 8 * place
     low = 0.5 * load_double(at) - 0.5 * value
@@ -604,7 +594,7 @@ def _widening(m: int, node: int, place: int, column: int, value: float) -> float
 
 @compiled
 def _extent(m: int, node: int, column: int) -> float:
-    """Return half of how far a node's bounds of a column reach."""
+    """Return the range of a node's bounds in one column, halved to avoid overflow."""
     capacity = load32(m + node + B_CAPACITY)
     start = m + _bounds(node, capacity, column)
     least = _GREATEST
@@ -617,7 +607,7 @@ def _extent(m: int, node: int, column: int) -> float:
 
 @compiled
 def _prefers(m: int, node: int, place: int, other: int, columns: int) -> bool:
-    """Tell whether the entry in S_VALUES fits child `place` better than child `other`."""
+    """Return whether the entry in S_VALUES widens child `place` less than child `other`."""
     cost = 0.0
     other_cost = 0.0
     for column in range(columns):
@@ -630,7 +620,7 @@ def _prefers(m: int, node: int, place: int, other: int, columns: int) -> bool:
 
 @compiled
 def _child_for(m: int, node: int, columns: int) -> int:
-    """Return the place of the child whose bounds widen least for the entry in S_VALUES."""
+    """Return the index of the child whose bounds widen least for the entry in S_VALUES."""
     count = load32(m + node + B_COUNT)
     if columns == 0:
         return count - 1
@@ -667,7 +657,7 @@ def _widen(m: int, node: int, place: int, columns: int) -> None:
 
 @compiled
 def _insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) -> None:
-    """Insert an entry whose bounds are in S_VALUES, without counting it."""
+    """Insert an entry with the bounds in S_VALUES, without updating the cluster's entry count."""
     key = load64(m + K_KEY + 8 * cluster)
     columns = key_columns(m, key)
     block = load64(m + K_ROOT + 8 * cluster)
@@ -699,7 +689,7 @@ def _insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) -
         _add_codes(m, block, columns, count)
     parent = load64(m + block + B_PARENT)
     if parent and columns:
-        # Usually the bounds were widened on the way down; after a split the halves' bounds were made exact.
+        # A split recomputes the parent's bounds without the new entry, so widen them again.
         _widen(m, parent, _place_in_parent(m, block), columns)
 
 
@@ -712,7 +702,7 @@ def insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) ->
 
 @compiled
 def _remove_block(m: int, cluster: int, block: int, columns: int) -> None:
-    """Remove an empty block, and the nodes that it leaves empty or with one child at the root."""
+    """Remove an empty block and any ancestors that become empty, and collapse a root with a single child."""
     while True:
         parent = load64(m + block + B_PARENT)
         if parent == 0:
@@ -756,7 +746,7 @@ def _remove_block(m: int, cluster: int, block: int, columns: int) -> None:
 
 @compiled
 def remove(m: int, conjunction: int) -> None:
-    """Remove a conjunction's entry from its cluster; a cluster without entries goes too."""
+    """Remove a conjunction from its cluster, and free the cluster if it becomes empty."""
     word = load64(m + C_LEAF + 8 * conjunction)
     leaf = word >> 6
     place = word & 63
@@ -786,7 +776,7 @@ def remove(m: int, conjunction: int) -> None:
 
 @compiled
 def _dissolve(m: int, cluster: int, leaf: int, count: int, columns: int) -> None:
-    """Spread a thin leaf's entries over the others."""
+    """Remove an underfull leaf, and reinsert its entries into the cluster."""
     width = 24 + 8 * columns
     capacity = load32(m + leaf + B_CAPACITY)
     residues = load64(m + leaf + B_RESIDUE)

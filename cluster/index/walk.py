@@ -1,15 +1,14 @@
-"""Reads publications: msgpack maps, checked and taken apart in one compiled pass.
+"""Validates and parses msgpack publications in one compiled pass.
 
-A publication is a map of string -> bool | int | float | string | nil. Everything else is refused with a
-reason. For each attribute the walker leaves four words (`ENTRY_BYTES`), so that no later step looks at msgpack again:
+Each attribute becomes an entry of four words, so that later steps need not parse msgpack:
 
     word 0   hash of the name
     word 1   offset of the name in the payload | length << 32 | kind << 48
-    word 2   the value: 0 or 1; the bits of an integer (unsigned when its kind is WHOLE) or of a double;
+    word 2   the value: 0 or 1; the bits of an integer (unsigned if its kind is WHOLE) or of a double;
              a string's offset | length << 32
     word 3   hash of a string; for numbers the nearest double's bits
 
-The hash is seeded by a constant: whoever looks a name up compares its bytes too, so that collisions cost time only.
+The hash has a fixed seed. Lookups also compare the bytes, so collisions only cost time.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _STEP = 0x4BE98134A5976FD3
 _ASCII = -0x7F7F7F7F7F7F7F80  # 0x80 in each byte
 _FINITE = 0x7FF0000000000000
 
-# The head of what is written of a batch.
+# Field offsets in the header of a parsed batch.
 W_SIZE, W_COUNT, WALK_BYTES = 0, 8, 16
 
 
@@ -88,7 +87,7 @@ def hash_bytes(address: int, length: int, end: int) -> int:
 
 @compiled
 def is_utf8(address: int, length: int, end: int) -> bool:
-    """Tell whether the bytes are UTF-8 as Python decodes it: shortest forms, no surrogates, up to U+10FFFF."""
+    """Return whether the bytes are strict UTF-8: shortest forms, no surrogates, up to U+10FFFF."""
     stop = address + length
     while address + 8 <= stop:
         if load64(address) & _ASCII:
@@ -127,7 +126,7 @@ def is_utf8(address: int, length: int, end: int) -> bool:
 
 @compiled
 def _map_header(address: int, stop: int) -> tuple[int, int]:
-    """Return (attributes, bytes of the header), or (-reason, 0)."""
+    """Parse a msgpack map header. Return (entry count, header size), or (-rejection code, 0)."""
     if address >= stop:
         return -TRUNCATED, 0
     lead = load8(address)
@@ -146,7 +145,7 @@ def _map_header(address: int, stop: int) -> tuple[int, int]:
 
 @compiled
 def string_header(address: int, stop: int) -> tuple[int, int]:
-    """Return (bytes of the string, bytes of the header); (-1, 0) for another type, (-2, 0) for a cut."""
+    """Parse a msgpack string header. Return (length, header size); the length is -1 for other types, -2 if cut off."""
     lead = load8(address)
     if lead & 0xE0 == 0xA0:
         return lead & 0x1F, 1
@@ -169,7 +168,7 @@ def string_header(address: int, stop: int) -> tuple[int, int]:
 def _walk_one(
     payload: int, start: int, stop: int, end: int, entries: int, names_max: int, name_max: int, string_max: int
 ) -> tuple[int, int, int]:
-    """Take one publication apart into `entries`. Returns (attributes, reason, place of the name at fault)."""
+    """Parse one publication into `entries`. Return (attribute count, rejection code, position of the faulty name)."""
     attributes, header = _map_header(payload + start, payload + stop)
     if attributes < 0:
         return 0, -attributes, 0
@@ -284,7 +283,7 @@ def _walk_one(
 
 @compiled
 def count_attributes(payload: int, size: int, lengths: int, count: int, names_max: int) -> int:
-    """Return an upper bound of the attributes in all publications; -1 where the lengths do not add up to the size."""
+    """Return an upper bound on the batch's attribute count, or -1 if the lengths do not add up to `size`."""
     total = 0
     at = 0
     for index in range(count):
@@ -299,7 +298,7 @@ def count_attributes(payload: int, size: int, lengths: int, count: int, names_ma
 
 @compiled
 def places_in(words: int) -> tuple[int, int, int]:
-    """Return where starts, reasons and entries lie in what `walk` has written."""
+    """Return the addresses of the starts, reasons and entries arrays in the output of `walk`."""
     count = load64(words + W_COUNT)
     starts = words + WALK_BYTES
     return starts, starts + 8 * (count + 1), starts + 8 * (3 * count + 1)
@@ -314,14 +313,15 @@ def walk(
     limits: int,
     words: int,
 ) -> int:
-    """Take all publications apart; returns the number refused, or -1 where the lengths do not add up to the size.
+    """Parse a batch. Return the number of rejected publications, or -1 if the lengths do not add up to `size`.
 
-    limits:  three words: attributes of a publication, bytes of a name, bytes of a string.
-    Writes, one behind the other, from `words` on:
-    head:    size and count.
-    starts:  count + 1 words, where each publication's entries start, in entries; a refused one has none.
-    reasons: count words; places: count words, the offset and length << 32 of the name at fault, or 0.
-    entries: four words an attribute.
+    `limits` points to the maximum attribute count, name size and string size. The output at `words` is:
+
+        header   size and count
+        starts   count + 1 words: each publication's first entry index
+        reasons  count words: each publication's rejection code
+        places   count words: `offset | length << 32` of the faulty name, or 0
+        entries  four words per attribute
     """
     store64(words + W_SIZE, size)
     store64(words + W_COUNT, count)
