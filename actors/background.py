@@ -1,9 +1,9 @@
-"""Lets long computations give way to notifications, without starving them.
+"""Lets latency-sensitive threads preempt a long computation, without starving it.
 
-Linux lets a running thread finish its time slice, of some milliseconds, before one that has just woken up. A
-notification wakes five processes, and each would wait. From Linux 6.12 on a thread can ask for a longer slice, and is
-then interrupted for those with shorter ones; its share of the processor stays the same. SCHED_IDLE gives way too, but
-gets next to no time on a machine that is busy.
+Linux lets a running thread finish its time slice of a few milliseconds before it runs a thread that has just woken. A
+notification wakes five processes, and each would pay that wait. Since Linux 6.12, a thread can request a longer slice,
+and is then preempted by threads with shorter slices while keeping its share of the CPU. SCHED_IDLE also yields, but
+gets almost no CPU time on a busy machine.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ import struct
 
 SLICE_NS = 20_000_000
 _SCHED_SETATTR = {("Linux", "x86_64"): 314, ("Linux", "aarch64"): 274}
-"""The number of the system call, for which Python has no function."""
+"""System call numbers of `sched_setattr`, which Python does not wrap."""
 _ATTRIBUTES = struct.Struct("IIQiIQQQ")
 """struct sched_attr: size, policy, flags, nice, priority, runtime, deadline, period."""
 
 
 def give_way(thread: int = 0) -> None:
-    """Have a thread interrupted for others that wake up, where the system can. thread: its id; 0 for the caller."""
+    """Let waking threads preempt the thread with this id (0 for the caller), if the system supports it."""
     call = _SCHED_SETATTR.get((platform.system(), platform.machine()))
     if call is not None and struct.calcsize("P") == 8:
         nice = os.getpriority(os.PRIO_PROCESS, thread)

@@ -1,9 +1,8 @@
-"""Starts a cluster on Ray and stops it.
+"""Starts and stops a cluster on Ray.
 
-The launcher holds no part of the cluster: it makes the coordinator's actor, which makes the others, all of them
-detached, in the namespace `kittiwake-NAME`. Stopping is by protocol: connection points say Bye, every role closes its
-ports, then the processes end. However they ended, what their exit points had not sealed of the matched output is sealed
-here, when the last one is gone.
+The launcher runs no part of the cluster itself. It creates the coordinator's actor, which creates the others, all
+detached and in the namespace `kittiwake-NAME`. On shutdown, the connection points send Bye, every role closes its
+ports, and the processes exit. The launcher then seals any matched output that the exit points left unsealed.
 """
 
 from __future__ import annotations
@@ -50,38 +49,40 @@ __all__ = ["Broker", "launch", "prepare_environment", "read_status"]
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
 LOOK_S = 0.05
-"""Between two looks whether a cluster that starts is up."""
+"""Interval between status polls while the cluster starts."""
 HEARD_S = 60.0
-"""How long the program may take to cancel its task after a signal has broken off Ray's start."""
+"""How long to wait for the caller to cancel this task after a signal has interrupted Ray's startup."""
 ENDED_S = 10.0
-"""How long processes that were told to end may still hold the matched output."""
+"""How long to wait for stopping processes to release their locks on the matched output."""
 
 
 class Broker:
-    """A running cluster. endpoints: one URL per connection point, as they were when it came up. admin: scales it.
-
-    mqtt_addresses: `host:port` of each connection point that MQTT clients reach.
-    """
+    """A handle to a running cluster."""
 
     def __init__(self, endpoints: list[str], admin: Admin, mqtt_addresses: Sequence[str] = ()) -> None:
         self.endpoints = endpoints
+        """The URL of each connection point at startup."""
         self.mqtt_addresses = mqtt_addresses
+        """The `host:port` of each connection point that accepts MQTT clients."""
         self.admin = admin
+        """The client for scaling and inspecting the cluster."""
 
     async def status(self) -> dict[str, Any]:
-        """Return the coordinator's status document. Raises KittiwakeError while there is no coordinator to ask."""
+        """Return the cluster's status document. Raises KittiwakeError while the coordinator is unreachable."""
         return await self.admin.status()
 
     async def ray_answers(self) -> bool:
-        """Tell whether Ray's control service takes connections. While it does not, slices go on, no slice that
-        dies is replaced, and Ray ends its nodes after a minute by default.
+        """Return whether Ray's control service accepts connections.
+
+        While it is down, slices keep running but failed ones are not replaced. By default Ray stops its nodes after a
+        minute.
         """
         import ray
 
         host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
         try:
             _, writer = await asyncio.wait_for(asyncio.open_connection(host.strip("[]"), int(port)), RAY_ANSWERS_S)
-        except OSError:  # a time-out is one as well
+        except OSError:  # includes TimeoutError
             return False
         writer.close()
         return True
@@ -91,16 +92,20 @@ class Broker:
 async def launch(
     config: Config, *, fresh: bool = False, say: Callable[[str], None] | None = None
 ) -> AsyncIterator[Broker]:
-    """Start Ray (or join the one configured) and all roles; leaving the context stops them.
+    """Start Ray, or connect to the configured Ray cluster, and start all roles. Leaving the context stops them.
 
-    The cluster goes on from what an earlier one has left in the data directory, with the sizes that it had last.
-    fresh: throws away what an earlier cluster has left.
-    say:   called on any thread with a line for each step that takes more than two seconds, and for what is not as
-           configured. With it the log lines about processes that die are not shown: the caller reports those itself.
+    The cluster resumes from the state in the data directory, with its last layer sizes.
 
-    Raises: ConfigError when there is something wrong with the scaling policy, the users or the ports; KittiwakeError
-    when a port or the data directory is in use, before anything is started, and when a role cannot be started, with the
-    reason; what had started is stopped again.
+    Args:
+        fresh: Discard the state of an earlier cluster.
+        say: Called, from any thread, with a message for each step that takes over two seconds and for each deviation
+            from the configuration. If given, log lines about dead processes are hidden, and the caller must report
+            them.
+
+    Raises:
+        ConfigError: The scaling policy, the users file or the ports are invalid.
+        KittiwakeError: A port or the data directory is in use, or a role failed to start. Anything already started is
+            stopped.
     """
     policy = None if config.autoscaler is None else load_policy(config.autoscaler)
     if policy is not None:
@@ -117,7 +122,7 @@ async def launch(
             config = msgspec.structs.replace(config, metrics=msgspec.structs.replace(config.metrics, port=0))
         prepare_environment()
         progress.step("loading and starting Ray")
-        # On another thread: signals are heard meanwhile.
+        # Import in a thread, so that the event loop can still handle signals.
         ray: Any = await asyncio.to_thread(importlib.import_module, "ray")
         with ray_output(tell_deaths=say is None):
             async with _launched(ray, config, fresh, policy, users, progress) as broker:
@@ -178,10 +183,10 @@ def _seal_output(config: Config) -> None:
 
 
 def follow(config: Config, policy: ScalingPolicy) -> Config:
-    """Return the configuration with what the policy sets: how often slices report, and the sizes to start with.
+    """Apply a scaling policy's metrics interval and initial layer sizes to the configuration.
 
-    A layer starts with the policy's initial_replicas, else with the configuration's size, within min_replicas and
-    max_replicas. For matchers these count processes, and the nearest allowed grid is taken.
+    A layer starts with the policy's initial_replicas, or else the configured size, clamped to min_replicas and
+    max_replicas. For matchers these values count processes, and the nearest allowed grid is used.
     """
     initial = {}
     for layer in LAYERS:
@@ -200,11 +205,11 @@ def follow(config: Config, policy: ScalingPolicy) -> Config:
 
 
 def prepare_environment() -> None:
-    """Set the environment variables that Ray reads, before Ray is imported.
+    """Set Ray's environment variables. Call this before importing Ray.
 
-    Where Ray is imported already, whether its calls need a token is left as it is: all its processes must agree on it.
+    If Ray is already imported, its authentication mode is left unchanged, because all Ray processes must agree on it.
     """
-    # Workers use this Python environment. Under `uv run` Ray would build a new one for each of them.
+    # Workers must use this Python environment. Under `uv run`, Ray would build a new one for each worker.
     os.environ["RAY_ENABLE_UV_RUN_RUNTIME_ENV"] = "0"
     if "ray" not in sys.modules:
         os.environ.setdefault("RAY_AUTH_MODE", "token")
@@ -213,12 +218,12 @@ def prepare_environment() -> None:
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     os.environ.setdefault("RAY_DISABLE_IMPORT_WARNING", "1")
     os.environ.setdefault("RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO", "0")
-    # A node that is started here starts its workers at nice 15 otherwise, behind every other process.
+    # By default Ray starts workers at nice 15, below every other process.
     os.environ.setdefault("RAY_worker_niceness", "0")
 
 
 async def _init_ray(ray: Any, config: Config) -> None:
-    """Start Ray, or connect to the one configured. It blocks the loop; signals end it."""
+    """Start Ray, or connect to the configured cluster. Blocks the event loop, but signals interrupt it."""
     options: dict[str, Any] = {
         "namespace": f"kittiwake-{config.name}",
         "logging_level": "warning",
@@ -232,7 +237,7 @@ async def _init_ray(ray: Any, config: Config) -> None:
             interrupting.call(lambda: ray.init(address=config.ray.address, **options))
     except interrupting.BrokenOff as signal:
         signal.pass_on()
-        await asyncio.sleep(HEARD_S)  # whoever takes the signal cancels this
+        await asyncio.sleep(HEARD_S)  # the signal's handler is expected to cancel this task
         raise KittiwakeError(f"Ray did not start: {signal}") from signal
     except Exception as error:
         raise KittiwakeError(f"Ray did not start: {error}") from error
@@ -266,8 +271,9 @@ async def _start(
         coordinator = ray.remote(CoordinatorActor).options(**options).remote(*arguments)
         actors.append(coordinator)
         if own:
-            # They load while the coordinator does. On a given Ray cluster they would reserve cores too early.
-            tag = secrets.token_hex(4)  # names on disk from an earlier run must not fit these processes
+            # Start the slice processes now, so that they load in parallel with the coordinator. On an external Ray
+            # cluster they would reserve cores too early.
+            tag = secrets.token_hex(4)  # avoids the actor names that an earlier run recorded on disk
             for number in range(config.layers.slices):
                 name = f"{PREFIX}{tag}-{number}"
                 options = actor_options(name, config, own)
@@ -277,7 +283,7 @@ async def _start(
         address = await asyncio.wait_for(_wait(coordinator.start.remote(fresh, first)), patience_s)
         run = RunFile(config.name, os.getpid(), address[0], address[1], secret.hex(), [])
         admin = admin_of(run)
-        await users.begin(admin, patience_s)  # by the lane, as what goes through Ray is seen by more
+        await users.begin(admin, patience_s)  # over a lane, because data sent through Ray is more exposed
         seen: object = None
         async with asyncio.timeout(patience_s) as limit:
             while (status := await coordinator.status.remote())["state"] != "serving":
@@ -298,18 +304,19 @@ async def _start(
 
 
 def _underway(status: dict[str, Any]) -> str:
-    """Return what a starting cluster waits for, by its status document."""
+    """Describe what a starting cluster is waiting for, given its status document."""
     loading = [f"{row['layer']} {row['slot']}".replace("_", " ") for row in status["members"] if "pid" not in row]
     if loading:
         return f"loading {', '.join(loading)}"
-    return "bringing back what the cluster had" if status["recovery"] else "connecting the slices"
+    return "restoring the cluster's state" if status["recovery"] else "connecting the slices"
 
 
 async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
-    """Have the coordinator end the cluster; then kill every process of it that is left.
+    """Ask the coordinator to stop the cluster, then kill any remaining processes.
 
-    patient: False kills them at once. That is safe before the cluster has served anybody, as its files are whole at any
-             moment.
+    Args:
+        patient: If False, kill them immediately. This is safe before any client has been served, because the files are
+            always consistent.
     """
     if not actors:
         return
@@ -317,7 +324,7 @@ async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
     ending = [_as_future(one.end.remote()) for one in coordinators]
     deadline = time.monotonic() + 3 * STOP_S
     waiting = set(ending)
-    # The coordinator answers True. The other process answers False, later if Ray is just starting it anew.
+    # The active coordinator returns True. The standby returns False, possibly late if Ray is restarting it.
     while waiting and not any(map(_ended, ending)) and time.monotonic() < deadline:
         with contextlib.suppress(Exception):
             _, waiting = await asyncio.wait(
@@ -335,7 +342,7 @@ async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
 
 
 def _coordinators(ray: Any, actors: list[Any]) -> list[Any]:
-    """Return the coordinator's processes, the one that stands by as well, if there is one."""
+    """Return the coordinator's actors, including the standby if it exists."""
     found = list(actors)
     with contextlib.suppress(Exception):
         found.append(ray.get_actor(NAMES[1]))
@@ -343,7 +350,7 @@ def _coordinators(ray: Any, actors: list[Any]) -> list[Any]:
 
 
 def _ended(ending: asyncio.Future[Any]) -> bool:
-    """Tell whether this was the coordinator, and has ended the cluster."""
+    """Return whether this `end` call reached the active coordinator and stopped the cluster."""
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
 
 

@@ -1,1 +1,7 @@
-"""`kittiwake demo`: a local cluster with simulated city data, checked against an oracle."""
+"""`kittiwake demo`: a local cluster with simulated city data, checked against an oracle.
+
+proof   runs the cluster, the publisher and the subscribers, and prints the result
+oracle  computes the expected deliveries in separate processes
+tally   counts the actual deliveries and compares them with the oracle's
+city    keeps replaying the city for the web page afterwards
+"""

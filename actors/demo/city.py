@@ -1,4 +1,4 @@
-"""The second part of the demo: the city goes on in the browser, an hour a second, and the cluster grows meanwhile."""
+"""The second part of the demo: replays the city for the web page at one hour per second, and adds a matcher."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
-"""Against the EU's hourly limit of 200 µg/m³ the map would be blue nearly all the time. At 50 the rush hours show."""
+"""The map opens with a limit of 50 µg/m³, which shows the rush hours. The EU's 200 would rarely be exceeded."""
 VALID_S = 26
-"""A day of readings at the demo's pace, so that a new map has its 24-hour means at once."""
+"""Time to live of a reading: one day at the demo's speed, so that a new map has its 24-hour means immediately."""
 GROWS_AFTER_S = 10.0
 
 
 def with_page(config: Config, data: str | None) -> Config:
-    """Return the demo's own configuration with the map and the time zone of its city."""
+    """Add the city's map outline and time zone to the demo's configuration."""
     if data is None:
         return replace(config, web=replace(config.web, outline="laro"))
     if not os.path.isdir(data):
@@ -47,28 +47,28 @@ def with_page(config: Config, data: str | None) -> Config:
 
 
 def with_history(config: Config) -> Config:
-    """Return the demo's own configuration with all readings stored, for the page's charts."""
+    """Enable the matched output for all readings, which the web page needs for its charts."""
     return replace(config, output=OutputSettings(path="output", all=True, retention_age_s=3600))
 
 
 def forget_earlier_city(config: Config) -> None:
-    """Remove the readings that an earlier demo has stored in the demo's own data directory."""
+    """Delete the output and history that an earlier demo left in the demo's data directory."""
     for name in ("output", "history"):
         shutil.rmtree(config.directory / name, ignore_errors=True)
 
 
 def city_year(data: str | None) -> Readings:
-    """Return all readings of the demo's city; those of the first part are their beginning."""
+    """Return all readings of the demo's city, starting with those published in the first part."""
     return CityGenerator(365 * 24 * READINGS_AN_HOUR) if data is None else open_readings(data)
 
 
 async def go_on(
     config: Config, broker: Broker, page: WebChild, readings: Readings, skip: int, show: Callable[[str], None]
 ) -> None:
-    """Replay the city from after its first `skip` readings until cancelled, and add a matcher meanwhile."""
+    """Replay the city, skipping the first `skip` readings, and add a matcher meanwhile. Runs until cancelled."""
     from actors.web.console.key import new_key
 
-    show(f"\nthe city goes on, an hour a second: {page.url}{FIRST_VIEW}")
+    show(f"\nthe replay continues, one hour per second: {page.url}{FIRST_VIEW}")
     show(f"the cluster behind it: {page.url}cluster#{new_key(config)}\nCtrl-C ends it")
     growing = asyncio.create_task(_grow(broker.admin, config.layers.matchers + 1, page, show))
     try:
@@ -80,15 +80,15 @@ async def go_on(
 async def replay_for_ever(
     new_client: Callable[[], Client], readings: Readings, skip: int, speed: float = DEMO_SPEED
 ) -> None:
-    """Publish the readings after the first `skip`, then all of them again and again.
+    """Publish the readings after the first `skip`, then repeat all of them forever.
 
-    Each round has a new client, by which the map knows that time has started again.
+    Each round uses a new client, which signals to the map that the time has restarted.
     """
     rest = iter(readings)
     await asyncio.to_thread(_skip, rest, skip)
     while True:
         async with new_client() as client:
-            # The first part has reported the readings that are refused.
+            # Ignore rejections, which the first part has already reported.
             await publish_all(client, paced(rest, speed, Times("time").at), "matched", lambda _: None, VALID_S)
         await asyncio.sleep(3600 / speed)
         rest = iter(readings)
@@ -99,7 +99,7 @@ def _skip(readings: Iterator[Publication], count: int) -> None:
 
 
 async def _grow(admin: Admin, matchers: int, page: WebChild, show: Callable[[str], None]) -> None:
-    """Scale to so many matchers after a while, and say so in the terminal and on the page."""
+    """Scale the matchers after a delay, and announce it in the terminal and on the web page."""
     await asyncio.sleep(GROWS_AFTER_S)
     try:
         await admin.scale(matchers=matchers)
@@ -107,4 +107,4 @@ async def _grow(admin: Admin, matchers: int, page: WebChild, show: Callable[[str
         show(f"the cluster did not change its size: {error}")
     else:
         page.announce(matchers=matchers)
-        show(f"now with {plural(matchers, 'matcher')}, while the map goes on")
+        show(f"now with {plural(matchers, 'matcher')}, while the map keeps running")

@@ -1,10 +1,9 @@
-"""What the demo's subscribers should get: the plain evaluator over the same readings, in processes of its own.
+"""Computes the deliveries that the demo's subscribers should get, by evaluating each filter on each reading.
 
     python -m actors.demo.oracle '{"source": {"path": null, "count": 1000}, "filters": ["no2 > 40"]}'
 
-writes one byte a publication to stdout, with bit k set if filter k holds. It runs at the lowest priority, so that
-on a small machine it takes what the cluster leaves; the readings are dealt out to as many processes as there are
-cores, so that little is left to wait for at the end (25 µs a reading and core for the six filters).
+writes one byte per publication to stdout, with bit k set if filter k matches. The readings are split among several
+processes, which run at the lowest priority so as not to slow the cluster. Six filters cost 25 µs per reading.
 """
 
 from __future__ import annotations
@@ -22,21 +21,21 @@ from cluster.readings import CityGenerator, Readings, open_readings
 
 
 class Source(msgspec.Struct, frozen=True):
-    """Readings that two processes can read alike. path: None is the generator, with `count` readings."""
+    """A reproducible source of readings: a path, or `count` generated readings if `path` is None."""
 
     path: str | None
     count: int = 100_000
     limit: int | None = None
 
     def open(self) -> Readings:
-        """Return the readings. Raises ReadingsError."""
+        """Open the readings. Raises ReadingsError."""
         if self.path is None:
             return CityGenerator(self.count if self.limit is None else self.limit)
         return open_readings(self.path)
 
 
 class Task(msgspec.Struct, frozen=True):
-    """What a process is asked: the filters, on every `shares`-th of the readings from number `share`, 0 the first."""
+    """The work of one oracle process: evaluate the filters on every `shares`-th reading, starting at index `share`."""
 
     source: Source
     filters: list[str]
@@ -45,7 +44,7 @@ class Task(msgspec.Struct, frozen=True):
 
 
 def expected_bits(task: Task) -> bytes:
-    """Return one byte for each publication of the task's share, with bit k set if filter k holds."""
+    """Return one byte per publication in the task's share, with bit k set if filter k matches."""
     tests = [(1 << place, parse(text).matches) for place, text in enumerate(task.filters)]
     return bytes(
         sum([bit for bit, holds in tests if holds(publication)])
@@ -54,7 +53,7 @@ def expected_bits(task: Task) -> bytes:
 
 
 class Oracle:
-    """The processes, one a share. Use as a context; leaving it ends them, done or not."""
+    """Runs one oracle process per share. Leaving the context kills any that are still running."""
 
     def __init__(self, source: Source, filters: list[str], shares: int = 1) -> None:
         self._processes = [
@@ -63,7 +62,7 @@ class Oracle:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
-                start_new_session=True,  # Ctrl-C is for the demo, which ends these
+                start_new_session=True,  # the demo handles Ctrl-C and kills these processes
             )
             for task in (Task(source, filters, share, shares) for share in range(shares))
         ]
@@ -80,9 +79,10 @@ class Oracle:
                 pipe.close()
 
     def result(self) -> bytes:
-        """Wait for the processes and return one byte a publication; blocks, so call it in a thread.
+        """Wait for the processes and return one byte per publication. Blocking.
 
-        Raises: RuntimeError with a process's last words.
+        Raises:
+            RuntimeError: A process failed. The message includes its stderr.
         """
         shares = []
         for process in self._processes:
@@ -98,7 +98,7 @@ class Oracle:
 
 
 def main() -> None:
-    """Answer the task in the first argument."""
+    """Run the JSON task in the first argument, and write the result to stdout."""
     with contextlib.suppress(OSError):
         os.nice(19)
     task = msgspec.json.decode(sys.argv[1], type=Task)

@@ -1,17 +1,14 @@
-"""The demo: a whole cluster on this machine, six subscribers with typical interests, and proof that each got its own.
+"""Runs the demo: a local cluster with six subscribers, and a check that each receives exactly its matches.
 
-    oracle processes start        they read the same readings, and evaluate the six filters plainly, one by one
-    cluster starts
-    six clients subscribe, one publishes everything at full speed
-    the oracle's answer is awaited, then the deliveries that are still missing, then a moment of quiet
-    the table
-    if the demo is to stay        the city goes on in the browser (demo_city.py)
+1. The oracle processes start evaluating the filters on the same readings.
+2. The cluster starts, six clients subscribe, and one client publishes all readings at full speed.
+3. The demo waits for the oracle, for outstanding deliveries, and then for a short quiet period.
+4. It compares the deliveries publication by publication (`tally.py`), including duplicates, order and a sample of the
+   contents. The result determines the exit code.
+5. With --stay, the replay continues for the web page (`city.py`).
 
-The delivered sets are compared, publication by publication (demo_tally.py), not just their sizes; doubles, order and
-a sample of the contents as well. The exit code follows.
-
-For a report the cluster also writes its matched output, a seventh client subscribes to everything so that all of it is
-there, and one matcher joins and leaves again while the readings come.
+With --report, the cluster also writes its matched output, a seventh client subscribes to everything so that the output
+is complete, and a matcher joins and leaves during the run.
 """
 
 from __future__ import annotations
@@ -49,11 +46,11 @@ if TYPE_CHECKING:
 
 PUBLISHER = "demo-publisher"
 OUTPUT = "output"
-"""The folder of matched output below the report's."""
+"""The folder for the matched output, inside the report's folder."""
 JOINS, LEAVES = 0.3, 0.65
-"""How much of the readings is published when a matcher joins, and when it leaves."""
+"""The fractions of the readings published when the extra matcher joins and leaves."""
 READINGS = 100_000
-TERMINAL_S, LOG_S = 0.25, 5.0  # between two lines of live counts
+TERMINAL_S, LOG_S = 0.25, 5.0  # interval between progress updates
 
 Connect = Callable[..., AbstractAsyncContextManager[Any]]
 Show = Callable[[str], None]
@@ -61,7 +58,7 @@ Show = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class DemoSubscriber:
-    """A subscriber of the demo."""
+    """A demo subscriber's name, kind of filter, and filter text."""
 
     name: str
     kind: str
@@ -89,25 +86,26 @@ CITY = (
 
 @dataclass(slots=True)
 class Pace:
-    """How often counts are shown, and how long to wait for deliveries.
-
-    quiet_s:  when everything has arrived, nothing may arrive for so long.
-    settle_s: so long without an arrival, while some are missing, ends the wait.
-    """
+    """The demo's intervals and timeouts."""
 
     live_s: float
+    """Interval between progress updates."""
     poll_s: float = 0.05
     quiet_s: float = 0.5
+    """How long to watch for unexpected deliveries once all expected ones have arrived."""
     settle_s: float = 15.0
+    """How long to wait without any delivery before giving up on the missing ones."""
     watch_s: float = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class DemoOutcome:
-    """How the demo ended. right: the delivered sets equal the oracle's. operations: as of `kittiwake transitions`."""
+    """The result of the demo."""
 
     right: bool
+    """Whether the deliveries matched the oracle's."""
     operations: list[dict[str, Any]]
+    """The scaling operations, as `kittiwake transitions` lists them."""
 
 
 async def demo(
@@ -123,16 +121,19 @@ async def demo(
 ) -> DemoOutcome:
     """Run the whole demo.
 
-    config: None is one process a layer, on any free port. data: a folder of Madrid's; None is the generator.
-    report: the folder below which the matched output goes (OUTPUT); what an earlier demo has left there goes away.
-    stay:   after a right result, go on replaying until a signal comes. open_page: is given the page's address.
+    Args:
+        config: None runs one process per layer, on free ports.
+        data: A folder of Madrid's air-quality files, or None for generated readings.
+        report: The folder in which to write the matched output, replacing that of an earlier demo.
+        stay: After a correct result, keep replaying until a signal arrives.
+        open_page: Called with the web page's URL.
     """
     from actors.launch import launch
     from actors.web.child import web_child
     from actors.web.listening import check_page
 
     source = Source(data, READINGS, limit)
-    readings = source.open()  # before anything starts: the path may be wrong
+    readings = source.open()  # fail on a wrong path before anything starts
     interests: tuple[DemoSubscriber, ...] = CITY if data is None else MADRID
     if config is None:
         config = demo_city.with_page(demo_config(), data)
@@ -188,15 +189,16 @@ async def demo(
                 published = readings.report.published if limit is None else min(limit, readings.report.published)
                 page.announce(delivered=published)
                 skip = 0 if data is not None and limit is None else published
-                with suppress(asyncio.CancelledError):  # Ctrl-C is how this part is meant to end
+                with suppress(asyncio.CancelledError):  # Ctrl-C is the normal way to end this part
                     await demo_city.go_on(config, broker, page, demo_city.city_year(data), skip, show)
     return outcome
 
 
 def without_login(config: Config, show: Show) -> Config:
-    """Return the configuration without users and TLS, on loopback: the demo's clients have neither name nor secret.
+    """Return the configuration on loopback, without users or TLS, because the demo's clients have no credentials.
 
-    Raises: KittiwakeError if there are users in the data directory, as these hold for each cluster there.
+    Raises:
+        KittiwakeError: The data directory has a users file, which would apply to the demo's cluster too.
     """
     if config.users is not None or config.client_port.tls is not None:
         show("without the users and the TLS of the configuration, for this machine alone")
@@ -212,7 +214,7 @@ def without_login(config: Config, show: Show) -> Config:
 
 
 def with_output(config: Config, folder: Path) -> Config:
-    """Return the configuration with matched output in this folder, emptied of an earlier log."""
+    """Return the configuration with its matched output in this folder, deleting any earlier output there."""
     if (folder / "_kittiwake").is_dir():
         shutil.rmtree(folder)
     folder.mkdir(parents=True, exist_ok=True)
@@ -221,12 +223,12 @@ def with_output(config: Config, folder: Path) -> Config:
 
 
 def _share(readings: Readings, limit: int | None) -> float:
-    """Return how much of what is to be published has been read, 0 to 1."""
+    """Return the fraction of the readings that has been read so far."""
     return readings.fraction if limit is None else max(readings.fraction, readings.report.published / limit)
 
 
 async def scale_meanwhile(admin: Admin, matchers: int, share: Callable[[], float], show: Show) -> None:
-    """Add a matcher when JOINS of the readings are published, remove it at LEAVES. Show it if that is refused."""
+    """Add a matcher when the published fraction reaches JOINS, and remove it at LEAVES. Report a refusal."""
     try:
         for due, wanted in ((JOINS, matchers + 1), (LEAVES, matchers)):
             while share() < due:
@@ -254,7 +256,7 @@ def _layers(config: Config) -> str:
 
 
 def demo_config() -> Config:
-    """Return a configuration that runs beside any other cluster: a name, a directory and free ports of its own."""
+    """Return a configuration with its own name, directory and free ports, so that it can run beside other clusters."""
     local = load_config(None)
     return Config(
         name="demo",
@@ -277,14 +279,17 @@ async def play(
     pace: Pace,
     meanwhile: Callable[[], Coroutine[Any, Any, None]] = _nothing,
 ) -> bool:
-    """Subscribe, publish, wait, compare, and show the table, on a cluster that is up.
+    """Subscribe, publish, compare and print the results on a running cluster. Return whether they are correct.
 
-    connect:  as cluster.client's. expected: gives the oracle's bits, once awaited.
-    lost:     gives the names of the cluster's processes that are lost; asked now and then.
-    live:     shows the counts while it runs; called with "" at the end of it.
-    meanwhile: is run beside, and cancelled with the end if it is not done by then.
-    Raises:   KittiwakeError when a process is lost, as nothing brings it back.
-    Returns:  whether everything is as promised.
+    Args:
+        connect: Like `cluster.client.connect`.
+        expected: Returns the oracle's result.
+        lost: Returns the names of the cluster's lost processes. Polled during the run.
+        live: Shows a progress line. Called with "" at the end.
+        meanwhile: Runs concurrently, and is cancelled at the end.
+
+    Raises:
+        KittiwakeError: The cluster lost a process.
     """
     tally = DeliveryTally(PUBLISHER, len(interests))
     refused: list[RejectedError] = []
@@ -320,7 +325,7 @@ async def play(
 
 
 def _show_report(report: ReadingsReport, show: Show) -> None:
-    """Show how many readings were used, and which could not be."""
+    """Show how many readings were used, and list the unusable ones."""
     show(describe_report(report))
     for trouble in report.troubles:
         show(f"  {trouble}")
@@ -332,7 +337,7 @@ def _show_report(report: ReadingsReport, show: Show) -> None:
 def _show_result(
     interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, bits: bytes, refusals: int, seconds: float, show: Show
 ) -> bool:
-    """Compare what has arrived with the oracle's bits and show it; return whether everything is as promised."""
+    """Compare the deliveries with the oracle's result, show the comparison, and return whether they agree."""
     comparisons, verdict = judge(tally, bits, [interest.name for interest in interests], refusals)
     show("")
     for line in table(interests, tally, comparisons):
@@ -343,7 +348,7 @@ def _show_result(
     for fault in verdict.faults:
         show(f"WRONG: {fault}")
     if not verdict.faults:
-        show("Each subscriber got exactly the publications that the oracle says, once each, in order.")
+        show("Each subscriber got exactly the publications that the oracle expected, once each, in order.")
     return not verdict.faults
 
 
@@ -382,7 +387,7 @@ async def _show_live(tally: DeliveryTally, readings: Readings, start: float, liv
 
 
 async def _settle(tally: DeliveryTally, bits: bytes, pace: Pace) -> None:
-    """Wait until everything expected has arrived and nothing more comes, or nothing has come for too long."""
+    """Wait until all expected deliveries have arrived and the cluster is quiet, or until deliveries stall."""
     matched = [one.matched for one in tally.compare(bits)]
     count, since = tally.arrivals, time.perf_counter()
     while True:
@@ -396,7 +401,7 @@ async def _settle(tally: DeliveryTally, bits: bytes, pace: Pace) -> None:
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first exception that is no group: what a command's user can be told in a line."""
+    """Return the first leaf exception of a group, which can be reported in one line."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -406,8 +411,8 @@ def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
 def table(
     interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, comparisons: list[DeliveryComparison]
 ) -> list[str]:
-    """Return the lines of the table: a row for each subscriber."""
-    head = "SUBSCRIBER INTEREST PUBLISHED MATCHED DELIVERED MISSING SURPLUS DOUBLED DISORDER"
+    """Return the lines of the result table, with one row per subscriber."""
+    head = "SUBSCRIBER INTEREST PUBLISHED MATCHED DELIVERED MISSING SURPLUS DUPLICATE DISORDER"
     rows = [head.split()]
     for interest, one, comparison in zip(interests, tally.received, comparisons, strict=True):
         counts = (
@@ -431,7 +436,7 @@ def table(
 
 
 def summary(tally: DeliveryTally, bits: bytes, seconds: float) -> list[str]:
-    """Return the figures over all subscribers."""
+    """Return the summary lines: throughput, totals and latency."""
     matched = len(bits) - bits.count(0)
     rate = tally.published / max(seconds, 1e-9)
     lines = [
@@ -441,7 +446,7 @@ def summary(tally: DeliveryTally, bits: bytes, seconds: float) -> list[str]:
     p50, p99 = tally.delay_s(0.5), tally.delay_s(0.99)
     if p50 is not None and p99 is not None:
         lines.append(
-            f"delay from sending to `async for`, at full speed, so with the publisher's whole window before it: "
+            f"latency from publish to receipt, at full speed and so including the publisher's queue: "
             f"p50 {1000 * p50:,.1f} ms, p99 {1000 * p99:,.1f} ms"
         )
     return lines

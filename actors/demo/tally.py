@@ -1,7 +1,7 @@
-"""Counts what reaches the demo's subscribers, and compares it with what should have.
+"""Counts the deliveries to the demo's subscribers, and compares them with the expected ones.
 
-One byte for each publication and side, one bit in it for each subscriber: 1.3 million publications are 1.3 MB. A
-publication is known by its sequence, which rises by one from 1 in the order of publishing.
+Expected and actual deliveries each take one byte per publication, with one bit per subscriber. Publications are
+identified by their sequence numbers, which are consecutive from 1.
 """
 
 from __future__ import annotations
@@ -18,19 +18,21 @@ DELAYS_KEPT = 1 << 21
 
 @dataclass(slots=True)
 class SubscriberCounts:
-    """What one subscriber has got. delivered: distinct publications; foreign: with a publisher or sequence not ours."""
+    """One subscriber's delivery counts."""
 
     delivered: int = 0
+    """Distinct publications received."""
     doubled: int = 0
     out_of_order: int = 0
     foreign: int = 0
+    """Notifications with an unknown publisher or sequence number."""
     altered: int = 0
     last_sequence: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class DeliveryComparison:
-    """One subscriber against the oracle."""
+    """One subscriber's deliveries compared with the oracle's result."""
 
     matched: int
     missing: int
@@ -38,9 +40,9 @@ class DeliveryComparison:
 
 
 class DeliveryTally:
-    """What was published, when, and who got it.
+    """Records when each publication was sent and which subscribers received it.
 
-    Every `sample`-th publication is kept whole, so that the content of what arrives is compared as well.
+    Every `sample`-th publication is kept, so that the delivered attributes can be checked too.
     """
 
     def __init__(self, publisher: str, subscribers: int, *, sample: int = 997) -> None:
@@ -48,7 +50,7 @@ class DeliveryTally:
         self.publisher = publisher
         self.received = [SubscriberCounts() for _ in range(subscribers)]
         self.bits = bytearray()
-        """For each publication, who got it."""
+        """One byte per publication, with a bit for each subscriber that received it."""
         self.delays_s = array("d")
         self._sent_at = array("d")
         self._sample = sample
@@ -56,28 +58,28 @@ class DeliveryTally:
 
     @property
     def published(self) -> int:
-        """Publications handed to the client."""
+        """Number of publications passed to the client."""
         return len(self._sent_at)
 
     @property
     def arrivals(self) -> int:
-        """Everything that arrived, over all subscribers."""
+        """Total number of notifications received, including duplicates and foreign ones."""
         return sum(one.delivered + one.doubled + one.foreign for one in self.received)
 
     @property
     def delivered(self) -> int:
-        """Notifications that arrived, without doubles and foreign ones, over all subscribers."""
+        """Total number of notifications received, excluding duplicates and foreign ones."""
         return sum(one.delivered for one in self.received)
 
     def sent(self, attributes: Publication) -> None:
-        """Note the next publication, at the moment when the client takes it."""
+        """Record the next publication and its send time."""
         if len(self._sent_at) % self._sample == 0:
             self._kept[len(self._sent_at)] = dict(attributes)
         self._sent_at.append(time.perf_counter())
         self.bits.append(0)
 
     def arrived(self, subscriber: int, publisher: str, sequence: int) -> bool:
-        """Note a notification. Return whether its content is to be passed to `content` as well."""
+        """Record a notification. Return whether it is sampled, in which case the caller must also call `content`."""
         one = self.received[subscriber]
         index = sequence - 1
         if publisher != self.publisher or not 0 <= index < len(self._sent_at):
@@ -98,14 +100,13 @@ class DeliveryTally:
         return index % self._sample == 0
 
     def content(self, subscriber: int, sequence: int, attributes: Publication) -> None:
-        """Compare a notification's attributes with those published."""
+        """Compare a sampled notification's attributes with the published ones."""
         if attributes != self._kept[sequence - 1]:
             self.received[subscriber].altered += 1
 
     def compare(self, expected: bytes) -> list[DeliveryComparison]:
-        """Return each subscriber's delivered set against the oracle's.
-
-        expected: for each publication, the bits of the subscribers whose filter holds.
+        """Compare each subscriber's deliveries with `expected`, the oracle's byte of subscriber bits per
+        publication.
         """
         matched = [0] * len(self.received)
         missing = [0] * len(self.received)
@@ -123,7 +124,7 @@ class DeliveryTally:
         return [DeliveryComparison(*one) for one in zip(matched, missing, surplus, strict=True)]
 
     def delay_s(self, share: float) -> float | None:
-        """Return the delay that this share (0 to 1) of the notifications did not pass; None without any."""
+        """Return the latency quantile for `share` (0 to 1) in seconds, or None if nothing was delivered."""
         ordered = self._ordered_delays()
         return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else None
 
@@ -132,7 +133,7 @@ class DeliveryTally:
 
 
 def _pairs(expected: bytes, delivered: bytearray) -> dict[tuple[int, int], int]:
-    """Count the pairs (should, did); where one side is shorter, nothing was expected, or nothing came."""
+    """Count each distinct pair of (expected, delivered) bytes, padding the shorter sequence with zeros."""
     counts: dict[tuple[int, int], int] = {}
     length = max(len(expected), len(delivered))
     pairs = zip(expected.ljust(length, b"\0"), delivered.ljust(length, b"\0"), strict=True)
@@ -143,7 +144,7 @@ def _pairs(expected: bytes, delivered: bytearray) -> dict[tuple[int, int], int]:
 
 @dataclass(slots=True)
 class DemoVerdict:
-    """Everything that the demo found wrong, one sentence each; empty when all is as promised."""
+    """The faults that the demo found, one sentence each. Empty if all deliveries were correct."""
 
     faults: list[str] = field(default_factory=list)
 
@@ -151,7 +152,7 @@ class DemoVerdict:
 def judge(
     tally: DeliveryTally, expected: bytes, names: list[str], refused: int
 ) -> tuple[list[DeliveryComparison], DemoVerdict]:
-    """Compare, and say what is wrong."""
+    """Compare the deliveries with the oracle's result, and describe each fault."""
     verdict = DemoVerdict()
     comparisons = tally.compare(expected)
     if refused:
@@ -164,7 +165,7 @@ def judge(
             (comparison.surplus, "arrived and do not match"),
             (one.doubled, "arrived twice"),
             (one.out_of_order, "arrived out of order"),
-            (one.foreign, "are none of ours"),
+            (one.foreign, "came from an unknown publisher or sequence"),
             (one.altered, "arrived with other attributes"),
         ):
             if count:

@@ -1,1 +1,13 @@
-"""Client sockets of a connection point: TCP, TLS and WebSocket."""
+"""Client sockets of a connection point: TCP, TLS and WebSocket.
+
+clients            all connections of one process; passes their events to the state machine
+acceptor           listens on a port and accepts one connection per loop iteration
+client_socket      one SDK connection
+mqtt_socket        one MQTT connection, plain or over WebSocket
+web_socket         WebSocket framing and origin checks
+tls_socket         TLS for one connection
+handshakes         the thread that runs TLS handshakes
+certificate_files  loads and reloads the server certificate
+gathering          batches small messages from many clients
+open_files         raises the open-file limit
+"""

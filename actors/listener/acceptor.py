@@ -1,7 +1,7 @@
-"""Accepts clients' connections. The port is taken first, so that its number is known, and opened later.
+"""Accepts client connections. The port is bound first, so that its number is known, and opened later.
 
-Each turn of the event loop accepts one connection, where asyncio's own server accepts all that wait: so a crowd of new
-connections does not hold up the clients that are connected. The others wait in the kernel, at no cost.
+Each event loop iteration accepts one connection, whereas asyncio's server accepts all pending ones. A connection storm
+therefore waits in the kernel's backlog and does not delay the connected clients.
 """
 
 from __future__ import annotations
@@ -15,19 +15,16 @@ from collections.abc import Callable
 
 BACKLOG = 1024
 REST_S = 1.0
-"""The longest pause in accepting."""
+"""Maximum pause in accepting connections."""
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 SHORTAGE_S = 1.0
-"""Without a file descriptor left, or memory, the next try is after this time."""
+"""Delay before accepting again after running out of file descriptors or memory."""
 
 log = logging.getLogger("kittiwake")
 
 
 class Acceptor:
-    """Accepts connections on every address of the port.
-
-    make: returns the protocol for a new connection. is_open: whether connections are accepted, if not during a pause.
-    """
+    """Accepts connections on one port, on all addresses of a host. `make` creates the protocol for each connection."""
 
     def __init__(self, make: Callable[[], asyncio.BaseProtocol]) -> None:
         self._make = make
@@ -39,10 +36,14 @@ class Acceptor:
         self._connecting: set[asyncio.Task[object]] = set()
 
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
-        """Take the port, any free one for 0, on all addresses of the host; return the first one. Raises OSError.
+        """Bind the port (0 for any free port) on all addresses of the host, and return the first address.
 
-        listen: clients may connect at once, and wait for `open`. Without it, two processes can take the same port, and
-                one of them fails there.
+        Args:
+            listen: Start listening now, so that clients queue until `open`. Otherwise two processes can bind the same
+                port, and one of them fails in `open`.
+
+        Raises:
+            OSError: The port cannot be bound.
         """
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         try:
@@ -64,7 +65,7 @@ class Acceptor:
         return bound
 
     def open(self) -> None:
-        """Accept connections from here on; nothing if the port is open already."""
+        """Start accepting connections. Idempotent."""
         if not self.is_open:
             self.is_open = True
             for listener in self._sockets:
@@ -73,14 +74,14 @@ class Acceptor:
                 self._watch()
 
     def rest(self, seconds: float) -> None:
-        """Pause accepting for so long, after a pause that is under way; at most REST_S from this moment."""
+        """Pause accepting, or extend the current pause, by `seconds`, up to REST_S from now."""
         now = self._loop.time()
         self._rests_until = min(max(self._rests_until, now) + seconds, now + REST_S)
         self._unwatch()
         self._waiting = self._loop.call_at(self._rests_until, self._watch)
 
     def close(self) -> None:
-        """Give the port up."""
+        """Close the listening sockets."""
         self.is_open = False
         self._unwatch()
         for listener in self._sockets:
@@ -117,5 +118,5 @@ class Acceptor:
         task.add_done_callback(self._connecting.discard)
 
     async def _serve(self, accepted: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # it is gone already
+        with contextlib.suppress(OSError):  # the client has already disconnected
             await self._loop.connect_accepted_socket(self._make, accepted)

@@ -1,4 +1,4 @@
-"""The certificate that connection points show, read from files; new ones take effect while clients stay connected."""
+"""Loads the server's TLS certificate from files, and reloads it without disconnecting clients."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from cluster.config import TlsFiles
 from cluster.errors import ConfigError
 
 WEB = ("h2", "http/1.1", "http/1.0")
-"""Offered for no other reason than to notice a browser, which asks for one of them. Without them a handshake without a
-common protocol would look like one with a client that asks for none."""
+"""ALPN protocols offered only to detect browsers. Without them, a browser would look like a client without ALPN."""
 
 _ALTERNATIVE_NAMES = bytes.fromhex("551d11")
 """The object identifier of the extension subjectAltName."""
@@ -28,10 +27,7 @@ Stamps = tuple[tuple[int, int, int], ...]
 
 
 class CertificateFiles:
-    """The files that a setting names. Raises ConfigError if they cannot be used at the start.
-
-    context: for new connections. When the files change, it is replaced, unless the new ones cannot be used.
-    """
+    """The server certificate, reloaded when its files change. Raises ConfigError if they are unusable at startup."""
 
     def __init__(self, files: TlsFiles, setting: str = "client_port.tls") -> None:
         self._setting = setting
@@ -41,7 +37,9 @@ class CertificateFiles:
         self._warn()
 
     def refresh(self) -> None:
-        """Read the files again if they have changed. Those that cannot be used are logged once; the old ones stay."""
+        """Reload the files if they have changed. If the new files are unusable, log once and keep the old
+        certificate.
+        """
         stamps = self._look()
         if stamps == self._stamps:
             return
@@ -49,13 +47,13 @@ class CertificateFiles:
         try:
             self.context, self._ends_s = read_certificate(self._files, self._setting)
         except ConfigError as error:
-            log.error("%s; clients are still shown the certificate from before", error)
+            log.error("%s; the previous certificate stays in use", error)
         else:
-            log.info("clients are shown the new certificate %s", self._files.certificate)
+            log.info("now serving the new certificate %s", self._files.certificate)
             self._warn()
 
     def gauges(self) -> dict[str, int]:
-        """Return for how long the certificate is good, in microseconds, negative once it has expired."""
+        """Return the time until the certificate expires, in microseconds. It is negative after expiry."""
         return {"certificate_expires_seconds": round((self._ends_s - time.time()) * 1e6)}
 
     def _warn(self) -> None:
@@ -66,7 +64,7 @@ class CertificateFiles:
             log.error("%s has expired: clients will not connect", self._files.certificate)
 
     def _look(self) -> Stamps:
-        """Return what changes with the files; a file that is not there has zeros."""
+        """Return the modification time, size and inode of each file, or zeros for a missing file."""
         stamps = []
         for path in (self._files.certificate, self._files.key, self._files.client_ca):
             if path is not None:
@@ -79,18 +77,20 @@ class CertificateFiles:
 
 
 def read_certificate(files: TlsFiles, setting: str = "client_port.tls") -> tuple[ssl.SSLContext, float]:
-    """Return what a server speaks TLS with, and when the first certificate of its chain expires, in seconds since 1970.
+    """Return a server TLS context and the earliest expiry time in its certificate chain, in Unix seconds.
 
-    Always a new context: one that is in use would be left half changed by a certificate without its key.
-    Raises: ConfigError, which names the setting.
+    The context is always new, because a failed load would leave a context in use half updated.
+
+    Raises:
+        ConfigError: The files are unusable. The message names `setting`.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-    context.num_tickets = 0  # the SDK cannot resume a session, and they take a fifth of the time
+    context.num_tickets = 0  # the SDK cannot resume TLS sessions, and tickets cost a fifth of the handshake time
     context.set_alpn_protocols([ALPN, *WEB])
     try:
-        # OpenSSL would ask for the password of an encrypted key at the terminal.
+        # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")
         with open(files.certificate, encoding="ascii", errors="replace") as file:
             ends_s = min(map(_end, certificates_in(file.read())))
@@ -118,19 +118,19 @@ def _why(error: Exception, expected: str) -> str:
 
 
 def certificates_in(text: str) -> list[bytes]:
-    """Return the certificates of a PEM file, in DER."""
+    """Return the certificates in a PEM text, DER-encoded."""
     begin, end = ssl.PEM_HEADER, ssl.PEM_FOOTER
     return [ssl.PEM_cert_to_DER_cert(begin + part.partition(end)[0] + end) for part in text.split(begin)[1:]]
 
 
 def _end(certificate: bytes) -> float:
-    """Return when a certificate expires, in seconds since 1970.
+    """Return the expiry time of a DER certificate, in Unix seconds.
 
-    It is read from the bytes here, as the library `cryptography` would take 20 MB in each process. OpenSSL has accepted
-    the certificate before, so its form is right.
+    The DER is parsed by hand, because importing `cryptography` costs 20 MB per process. OpenSSL has already validated
+    it.
     """
-    fields = [field for tag, field in _fields(certificate) if tag != 0xA0]  # without the version, which is optional
-    _, (tag, until) = _elements(fields[3])  # after the serial number, the algorithm and the issuer
+    fields = [field for tag, field in _fields(certificate) if tag != 0xA0]  # skip the optional version field
+    _, (tag, until) = _elements(fields[3])  # the validity follows the serial number, algorithm and issuer
     form = "%y%m%d%H%M%SZ" if tag == 0x17 else "%Y%m%d%H%M%SZ"
     return datetime.strptime(until.decode("ascii"), form).replace(tzinfo=UTC).timestamp()
 
@@ -150,20 +150,20 @@ def hosts_of(certificate: bytes) -> list[str]:
 
 
 def _fields(certificate: bytes) -> list[tuple[int, bytes]]:
-    """Return the elements of the part of a certificate that is signed."""
+    """Return the elements of a certificate's signed part (tbsCertificate)."""
     (_, whole), *_ = _elements(certificate)
     (_, signed), *_ = _elements(whole)
     return _elements(signed)
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:
-    """Return the elements that stand one after the other, as (tag, content)."""
+    """Split a DER sequence into (tag, content) pairs."""
     found = []
     at = 0
     while at < len(der):
         tag, size = der[at], der[at + 1]
         at += 2
-        if size & 0x80:  # a long one: this says how many bytes its size has
+        if size & 0x80:  # long form: the low bits give the number of length bytes
             digits = size & 0x7F
             size = int.from_bytes(der[at : at + digits], "big")
             at += digits

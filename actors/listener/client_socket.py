@@ -1,4 +1,4 @@
-"""A client's connection to a connection point: hands bytes on, writes them, and reports a client that does not read."""
+"""One client's connection to a connection point: forwards received bytes, writes replies, and reports backpressure."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Bye
 
 READ_BYTES = 64 << 10
-"""How much is read from a client at once: three thousand of the smallest frames, which take 2 ms to cut."""
+"""Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
 UNREAD_BYTES = 256 << 10
-"""How much may wait to be written to a client, beyond the kernel's buffer, before the machine hears ClientFull."""
+"""Write buffer size, beyond the kernel's buffer, at which the state machine receives ClientFull."""
 CLIENT_BUFFER_BYTES = 8 << 20
-"""How much may wait to be written to a client; beyond it the connection is cut. Credit bounds notifications long
-before: this is for a client that sends requests and never reads the answers."""
+"""Write buffer size at which the connection is aborted. Credit limits notifications much earlier; this limit stops a
+client that sends requests and never reads the replies.
+"""
 LINGER_S = 5.0
-"""How long a closed client may take to read what was written before the socket is cut."""
+"""How long a closing connection may take to flush its write buffer before it is aborted."""
 
 
 class SocketOwner(Protocol):
@@ -41,16 +42,14 @@ class SocketOwner(Protocol):
 
 
 class ClientSocket(Pausable, asyncio.BufferedProtocol):
-    """One client's connection. All connections read into one buffer, as each read is handed on before the next.
-
-    PROTOCOL:    what the client speaks, as ClientConnected has it.
-    ALPN:        what it may have asked for in a TLS handshake; None for nothing.
-    WITHOUT_TLS: what a client is told that speaks no TLS where it has to.
-    """
+    """One client's connection. All connections share one read buffer, because each read is copied before the next."""
 
     PROTOCOL = ""
+    """The client's protocol, as reported in ClientConnected."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
+    """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
+    """The reply to a plaintext client on a TLS port."""
 
     def __init__(self, owner: SocketOwner) -> None:
         self._owner = owner
@@ -60,13 +59,13 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
 
     @property
     def address(self) -> str:
-        """The client's address without the port, "" if it has left already."""
+        """The client's IP address, or "" if it has already disconnected."""
         peer = None if self._transport is None else self._transport.get_extra_info("peername")
         return str(peer[0]) if peer else ""
 
     @property
     def certificate_name(self) -> str:
-        """The first DNS name of the certificate that the client has shown, else its common name; "" without either."""
+        """The first DNS name in the client's certificate, or else its common name, or "" if it has neither."""
         tls = None if self._transport is None else self._transport.get_extra_info("ssl_object")
         certificate: dict[str, Any] = (tls and tls.getpeercert()) or {}
         names = [name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"]
@@ -74,50 +73,49 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         return str(names[0]) if names else ""
 
     def connection_made(self, transport: Any) -> None:
-        """Report that a client is connected."""
+        """Register the new connection with its owner."""
         self._transport = transport
         transport.set_write_buffer_limits(high=UNREAD_BYTES)
         self._owner.connected(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the buffer that the next bytes are read into."""
+        """Return the shared read buffer."""
         del sizehint
         return self._owner.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Hand the bytes on, unless the connection is being closed."""
+        """Forward the received bytes, unless the connection is closing."""
         if self._linger is None:
             self._owner.received(self, bytes(self._owner.read_buffer[:nbytes]))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report that the connection has ended."""
+        """Report the closed connection to its owner."""
         if self._linger is not None:
             self._linger.cancel()
         self._owner.closed(self)
 
     def pause_writing(self) -> None:
-        """Report that too much waits, as the client does not read."""
+        """Report that the write buffer is full."""
         self._owner.full(self, True)
 
     def resume_writing(self) -> None:
-        """Report that the client reads again."""
+        """Report that the write buffer has drained."""
         self._owner.full(self, False)
 
     def write(self, data: list[bytes]) -> None:
-        """Write the pieces in order."""
+        """Write the chunks in order, and abort the connection if its buffer exceeds CLIENT_BUFFER_BYTES."""
         if self._transport is not None and not self._transport.is_closing():
-            # Not writelines: in Python 3.12 and 3.13 it does not call pause_writing when too much waits.
+            # Avoid writelines: in Python 3.12 and 3.13 it does not call pause_writing when the buffer is full.
             self._transport.write(b"".join(data))
             if self._transport.get_write_buffer_size() > CLIENT_BUFFER_BYTES:
                 self._transport.abort()
 
     def close(self) -> None:
-        """Close once what was written has gone out, at the latest after LINGER_S."""
+        """Close the connection once the write buffer is flushed, or abort it after LINGER_S."""
         if self._transport is None or self._linger is not None:
             return
         self._linger = asyncio.get_running_loop().call_later(LINGER_S, self._transport.abort)
         self._end(self._transport)
 
     def _end(self, transport: asyncio.Transport) -> None:
-        """Close the transport, or have the client do so."""
         transport.close()

@@ -1,5 +1,7 @@
-"""The clients' connections of a connection point: what comes is told to its machine; what the machine sends is gathered
-and written once a turn."""
+"""The client connections of a connection point.
+
+Socket events are passed to the state machine. Its output is buffered and written once per event loop iteration.
+"""
 
 from __future__ import annotations
 
@@ -20,19 +22,19 @@ from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientF
 
 CLOSED_A_TURN = 4
 CLOSED_REST_S = 0.004
-"""The machine hears of so many ended connections at a time, with this rest in between, and of one with each new one.
-Thousands end at once when a network fails, and clearing them away would take the processor from the other clients."""
+"""Pause between batches of CLOSED_A_TURN ClientClosed events. Each new connection also releases one event.
+
+A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
+"""
 
 
 class Clients:
-    """dispatch: hands an event to the machine. address: the client port's; None for a role without one.
-    files: with which the port speaks TLS; None for a port without it.
+    """Owns a connection point's listening ports and client sockets.
 
-    _acceptors: of the client port, and of the one for MQTT if there is one.
-    gathering: through which their bytes go to the machine.
-    sockets: the connections, by number. read_buffer: what all of them read into, one after the other.
-    _out:    what is to be written, by number.
-    _closed: ended connections that the machine has not heard of.
+    Args:
+        dispatch: Passes an event to the state machine.
+        address: The client port's address, or None for a role without clients.
+        files: The TLS certificate, or None for plaintext.
     """
 
     def __init__(
@@ -50,11 +52,12 @@ class Clients:
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}
         self._closed: deque[int] = deque()
+        """Closed connections not yet reported to the state machine."""
         self._is_telling_closed = False
         self._next_number = 1
 
     async def bind(self) -> tuple[str, int]:
-        """Take the client port, so that its number is known. Raises OSError."""
+        """Bind the client port and return its address. Raises OSError."""
         assert self._address is not None, "this role has no client port"
         if self._files is not None:
             self._handshakes = Handshakes(self._files, self._handshake_failed)
@@ -62,9 +65,10 @@ class Clients:
         return await self.acceptor.bind(*self._address)
 
     async def bind_mqtt(self, host: str, port: int, rules: WebRules, *, or_any: bool = False) -> tuple[str, int]:
-        """Take the port for MQTT, after the client port; clients who come before `open` wait. Raises OSError.
+        """Bind the MQTT port and return its address. Call this after `bind`. Clients queue until `open`.
 
-        rules: for WebSocket. or_any: take any free port if this one is taken.
+        Args:
+            or_any: Fall back to any free port if this one is in use.
         """
         acceptor = self._acceptor(lambda: MqttSocket(self, rules))
         try:
@@ -75,26 +79,26 @@ class Clients:
         return await acceptor.bind(host, 0, listen=True)
 
     def _acceptor(self, make: Callable[[], ClientSocket]) -> Acceptor:
-        """Return what accepts connections, with TLS if there are files for it."""
+        """Create an acceptor, with TLS if a certificate is configured."""
         handshakes = self._handshakes
         acceptor = Acceptor(make if handshakes is None else lambda: TlsSocket(handshakes, make()))
         self._acceptors.append(acceptor)
         return acceptor
 
     def open(self) -> None:
-        """Accept clients from here on."""
+        """Start accepting clients on all ports."""
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.open()
 
     def rest(self, seconds: float) -> None:
-        """Pause accepting for so long."""
+        """Pause accepting clients on all ports."""
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.rest(seconds)
 
     def close(self) -> None:
-        """Close the ports, and each connection once what was written has gone out."""
+        """Close the ports, and close each connection once its write buffer is flushed."""
         for acceptor in self._acceptors:
             acceptor.close()
         if self._handshakes is not None:
@@ -103,17 +107,17 @@ class Clients:
             client.close()
 
     def gauges(self) -> dict[str, int]:
-        """Return what is to be known of the port's certificate."""
+        """Return the certificate expiry gauge, if TLS is enabled."""
         return {} if self._files is None else self._files.gauges()
 
-    # What the machine asks for -----------------------------------------------------------------------------------
+    # Instructions from the state machine -------------------------------------------------------------------------
 
     def send(self, connection: int, data: bytes) -> None:
-        """Have bytes written with the next `flush`."""
+        """Buffer bytes for a client until the next `flush`."""
         self._out.setdefault(connection, []).append(data)
 
     def flush(self) -> None:
-        """Write what is to be sent, one write a client."""
+        """Write the buffered bytes, with one write per client."""
         if self._out:
             out, self._out = self._out, {}
             for connection, data in out.items():
@@ -125,7 +129,7 @@ class Clients:
             client.write(data)
 
     def end(self, connection: int) -> None:
-        """Write what is to be sent to a client, and close its connection."""
+        """Flush a client's buffered bytes and close its connection."""
         self._write(connection, self._out.pop(connection, []))
         client = self.sockets.get(connection)
         if client is not None:
@@ -137,14 +141,14 @@ class Clients:
             self.sockets[connection].pause()
 
     def resume(self, connection: int) -> None:
-        """Read a client's socket again."""
+        """Resume reading a client's socket."""
         if connection in self.sockets:
             self.sockets[connection].resume()
 
-    # What sockets tell -------------------------------------------------------------------------------------------
+    # Callbacks from the sockets ----------------------------------------------------------------------------------
 
     def connected(self, client: ClientSocket) -> None:
-        """Take note of a socket that was accepted."""
+        """Assign a number to a new connection and report it to the state machine."""
         if self._closed:
             self._dispatch(ClientClosed(self._closed.popleft()))
         client.number = self._next_number
@@ -156,17 +160,17 @@ class Clients:
         self._dispatch(HandshakeFailed(address, reason))
 
     def received(self, client: ClientSocket, data: bytes) -> None:
-        """Take bytes that came from a client."""
-        # A NamedTuple's own constructor takes twice as long.
+        """Timestamp the bytes read from a client and pass them on for batching."""
+        # The NamedTuple constructor takes twice as long as tuple.__new__.
         self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000)))
 
     def full(self, client: ClientSocket, full: bool) -> None:
-        """Take note that too much waits to be written to a client, or no longer does."""
-        # Called during a write: the machine's other instructions are carried out first.
+        """Report that a client's write buffer became full, or has drained."""
+        # This is called during a write, so defer the event until the current instructions are done.
         self._loop.call_soon(self._dispatch, ClientFull(client.number) if full else ClientFree(client.number))
 
     def closed(self, client: ClientSocket) -> None:
-        """Take note that a client's socket is gone."""
+        """Remove a closed socket and queue its ClientClosed event."""
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)

@@ -1,10 +1,10 @@
-"""TLS handshakes of clients, on a thread of their own.
+"""Runs the TLS handshakes of clients on a dedicated thread.
 
-A handshake takes 0.3 to 5 ms of a core, by the kind of certificate and key exchange. On the event loop, where asyncio
-has them, a thousand clients that come back at once would keep the others waiting for 300 ms.
+A handshake takes 0.3 to 5 ms of CPU time, depending on the certificate and key exchange. asyncio runs handshakes on the
+event loop, where 1,000 reconnecting clients would stall all others for 300 ms.
 
-The client that spoke last is served first. In the order of their coming, as soon as clients wait for longer than they
-are ready to, every handshake would be with one that has just given up, and nobody would ever get in.
+The queue is LIFO. With FIFO, once the wait exceeded the clients' timeout, every handshake would serve a client that had
+just given up, and none would succeed.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from actors.background import give_way
 from actors.listener.certificate_files import CertificateFiles
 
 HELLO_S, ANSWER_S = 5.0, 30.0
-"""How long a client may take to send its first message, and the next ones: a crowd in one busy program takes a while,
-and to give it up wastes what the handshake has cost. The time in which it waits for this side does not count."""
+"""Timeouts for a client's first handshake message and for each later one, excluding time queued on this side.
+
+The second is long because one busy program may run many clients, and aborting wastes the work already done.
+"""
 MAX_PENDING = 4096
-"""Connections without a finished handshake; one more ends the oldest, which is the first to give up anyway."""
+"""Maximum pending handshakes. Beyond it the oldest is aborted, since it is the closest to timing out."""
 REFRESH_S = 60.0
 """How often the files are checked while no client connects, so that the expiry metric stays current."""
 READ_BYTES = 64 << 10
@@ -43,21 +45,22 @@ class Handshaking(Protocol):
 
 
 class Handshakes:
-    """Shakes hands with the clients of one connection point.
+    """Schedules the TLS handshakes of one connection point.
 
-    failed:      called with the client's address and the reason when a connection ends before its handshake is done.
-    read_buffer: what all connections read into, one after the other, before it is decrypted.
-    _pending:   connections without a finished handshake, the oldest first, with the timer for the next message.
-    _waiting:    those whose next step can be taken; the thread takes the last one. Guarded by `_changed`.
+    Args:
+        failed: Called with the client's address and the reason when a handshake fails.
     """
 
     def __init__(self, files: CertificateFiles, failed: Callable[[str, str], None]) -> None:
         self.files = files
         self._failed = failed
         self.read_buffer = memoryview(bytearray(READ_BYTES))
+        """Receive buffer for encrypted bytes, shared by all connections."""
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Handshaking, asyncio.TimerHandle] = {}
+        """Connections with an unfinished handshake, oldest first, and the timeout for their next message."""
         self._waiting: dict[Handshaking, None] = {}
+        """Stack of the connections that are ready for their next step. Guarded by `_changed`."""
         self._changed = threading.Condition()
         self._stopped = False
         self._thread = threading.Thread(target=self._work, name="handshakes", daemon=True)
@@ -69,7 +72,7 @@ class Handshakes:
         self._refreshing = self._loop.call_later(REFRESH_S, self._refresh)
 
     def close(self) -> None:
-        """End the thread, and the connections without a finished handshake."""
+        """Stop the thread and abort the pending handshakes."""
         self._refreshing.cancel()
         for client in list(self._pending):
             client.abort_handshake("the port is closed")
@@ -78,30 +81,30 @@ class Handshakes:
             self._changed.notify()
 
     def begin(self, client: Handshaking) -> None:
-        """Give a new connection its time, and the certificate that the files hold now."""
+        """Start the timeout for a new connection, and reload the certificate if it has changed."""
         self.files.refresh()
         if len(self._pending) >= MAX_PENDING:
-            next(iter(self._pending)).abort_handshake(f"{MAX_PENDING} connections shake hands")
+            next(iter(self._pending)).abort_handshake(f"{MAX_PENDING} handshakes are pending")
         self.wait(client, HELLO_S)
 
     def wait(self, client: Handshaking, seconds: float) -> None:
-        """Give a client so long for its next message."""
+        """Set the timeout for a client's next handshake message."""
         late = f"the next message of the handshake has not come within {seconds:g} s"
         self._pending[client] = self._loop.call_later(seconds, client.abort_handshake, late)
 
     def step(self, client: Handshaking) -> None:
-        """Have the thread call `client.shake`; `client.handshake_advanced` hears of it."""
+        """Queue the client's next handshake step for the thread."""
         self._pending[client].cancel()
         with self._changed:
             self._waiting[client] = None
             self._changed.notify()
 
     def done(self, client: Handshaking) -> None:
-        """Take note that the handshake is done."""
+        """Remove a finished handshake and cancel its timeout."""
         self._pending.pop(client).cancel()
 
     def lost(self, client: Handshaking, address: str, reason: str) -> None:
-        """Take note that the connection has ended before."""
+        """Report a connection that closed before its handshake finished."""
         self.done(client)
         with self._changed:
             self._waiting.pop(client, None)
@@ -117,5 +120,5 @@ class Handshakes:
                     return
                 client, _ = self._waiting.popitem()
             outcome = client.advance_handshake(self.files.context)
-            with contextlib.suppress(RuntimeError):  # the loop has ended
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(client.handshake_advanced, outcome)

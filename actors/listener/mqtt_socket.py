@@ -1,5 +1,7 @@
-"""An MQTT client's connection, plain or by WebSocket. The first byte tells which, as no packet begins
-with the G of GET."""
+"""An MQTT client's connection, plain or over WebSocket.
+
+The first byte selects the transport: no MQTT connection starts with the `G` of an HTTP GET.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +19,16 @@ GET = ord("G")
 
 
 class WebRules(NamedTuple):
-    """What counts for WebSocket. origins: web pages that may connect, as the configuration has them. message_bytes: the
-    largest message, which is held until all of it is there."""
+    """Restrictions on WebSocket clients."""
 
     origins: Sequence[str]
+    """Allowed cross-origin pages, from `mqtt.origins`."""
     message_bytes: int
+    """Maximum message size. A message is buffered until it is complete."""
 
 
 class MqttSocket(ClientSocket):
-    """One connection; its machine gets MQTT's bytes either way.
-
-    _web: what frames the bytes; None without WebSocket.
-    """
+    """One MQTT connection. The state machine receives the same MQTT bytes with or without WebSocket."""
 
     PROTOCOL = "mqtt"
     ALPN = (None, "http/1.1")
@@ -41,7 +41,7 @@ class MqttSocket(ClientSocket):
         self._has_begun = False
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Hand the bytes on, without the frames of WebSocket."""
+        """Forward the received bytes, with any WebSocket framing removed."""
         if not self._has_begun:
             self._has_begun = True
             if self._owner.read_buffer[0] == GET:
@@ -57,7 +57,7 @@ class MqttSocket(ClientSocket):
             self._answer()
 
     def _upgrade(self) -> WebSocket:
-        from actors.listener.web_socket import WebSocket  # most connection points never need it, and it takes memory
+        from actors.listener.web_socket import WebSocket  # imported lazily to save memory
 
         here = None if self._transport is None else self._transport.get_extra_info("sockname")
         return WebSocket(
@@ -65,7 +65,7 @@ class MqttSocket(ClientSocket):
         )
 
     def _answer(self) -> None:
-        """Write what belongs to WebSocket itself, and close when that is over."""
+        """Write the pending WebSocket output, and close the socket if the WebSocket has closed."""
         assert self._web is not None, "a connection without WebSocket"
         answer = self._web.to_send()
         if answer:
@@ -74,7 +74,7 @@ class MqttSocket(ClientSocket):
             super().close()
 
     def write(self, data: list[bytes]) -> None:
-        """Write the pieces in order, as one binary message with WebSocket."""
+        """Write the chunks in order. Over WebSocket they form one binary message."""
         if self._web is not None:
             self._web.send(b"".join(data))
             self._answer()
@@ -82,17 +82,17 @@ class MqttSocket(ClientSocket):
             super().write(data)
 
     def close(self) -> None:
-        """Close once what was written has gone out; with WebSocket, say so before."""
+        """Close the connection once the write buffer is flushed. Over WebSocket, send a close frame first."""
         if self._web is not None and self._linger is None:
             self._web.close()
             self._answer()
         super().close()
 
     def _end(self, transport: asyncio.Transport) -> None:
-        """Say that nothing more comes, and take no notice of what the client still sends until it closes.
+        """Half-close the connection, and discard the client's input until it closes its side.
 
-        To close at once would reset the connection of a client that is sending, and it would never read the DISCONNECT
-        that says why.
+        Closing fully would reset the connection of a client that is still sending, and the client would never read the
+        DISCONNECT packet with the reason.
         """
         if not transport.can_write_eof():
             transport.close()
@@ -100,5 +100,5 @@ class MqttSocket(ClientSocket):
         transport.resume_reading()
         try:
             transport.write_eof()
-        except OSError:  # the client is gone already
+        except OSError:  # the client has already disconnected
             transport.abort()

@@ -1,4 +1,4 @@
-"""The limit of open files, which bounds a connection point's clients: each connection takes one."""
+"""Raises the open-file limit, which caps the number of clients of a connection point."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from cluster.config import Config
 MOST = 1 << 20
 """The highest limit that Linux allows by default."""
 RESERVED = 1024
-"""Files kept for lanes, the data directory and connections that are being refused; a quarter of a lower limit."""
+"""File descriptors reserved for lanes, data files and rejected connections; at most a quarter of the limit."""
 
 
 def allow_open_files(wanted: int = MOST) -> int:
-    """Raise this process's limit of open files to `wanted`, as far as the system allows; return the limit."""
+    """Raise this process's open-file limit towards `wanted`, as far as the system allows, and return the limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return wanted
     if hard != resource.RLIM_INFINITY:
         wanted = min(wanted, hard)
     if soft < wanted:
-        with contextlib.suppress(ValueError, OSError):  # macOS has a further limit, below the hard one
+        with contextlib.suppress(ValueError, OSError):  # macOS has another limit below the hard limit
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             soft = wanted
     return soft
 
 
 def fit_to_open_files(config: Config) -> Config:
-    """Raise this process's limit of open files as far as `client_limits.connections` needs and the system allows.
+    """Raise the open-file limit for `client_limits.connections`, and return the configuration capped to that limit.
 
-    Returns the configuration with no more connections than fit. So one client too many is refused with the reason,
-    and does not take the file that a lane or a durable session needs.
+    With the cap, an excess client is rejected with a reason, and cannot use up a descriptor that a lane or a durable
+    session needs.
     """
     connections = config.client_limits.connections
     soft = allow_open_files(connections + RESERVED)

@@ -1,7 +1,7 @@
-"""TLS for one client's connection, between the TCP transport and the ClientSocket, for which it is the transport.
+"""TLS for one client connection. It sits between the TCP transport and the ClientSocket, and acts as its transport.
 
-The ClientSocket is told of the connection when the handshake is done. From then on it works as it does without TLS. A
-connection takes 21 kB; asyncio's own TLS takes 290 kB, that of uvloop 26 kB.
+The ClientSocket sees the connection only after the handshake, and then works as it does without TLS. A connection uses
+21 kB, compared with 290 kB for asyncio's TLS and 26 kB for uvloop's.
 """
 
 from __future__ import annotations
@@ -15,38 +15,35 @@ from actors.listener.client_socket import ClientSocket
 from actors.listener.handshakes import ANSWER_S, Handshakes
 
 HELLO_BYTES = 64 << 10
-"""How much a client may send before the handshake is done; its first message has up to 2 kB."""
+"""Maximum bytes buffered before the handshake completes. A ClientHello has up to 2 kB."""
 
 
 def _begins_tls(data: memoryview) -> bool:
-    """Tell whether a client's first bytes can be those of TLS, which begins with 22, 3, and 1 or 3.
+    """Return whether a client's first bytes can be a TLS record, which starts with 22, 3, and 1 or 3.
 
-    Without TLS a client begins with the size of its first frame. The third byte of that is 0, as the frame is shorter
-    than 64 kB.
+    A plaintext client starts with the length of its first frame. That frame is under 64 kB, so the third byte is 0.
     """
     return data[0] == 22 and (len(data) < 3 or data[2] != 0)
 
 
 class TlsSocket(asyncio.BufferedProtocol):
-    """One connection. The thread of the handshakes runs `shake`; meanwhile the event loop leaves the TLS object alone.
-
-    _early: what the client has sent meanwhile.
-    """
+    """One TLS connection. While the handshake thread runs a step, the event loop must not touch the TLS object."""
 
     def __init__(self, handshakes: Handshakes, client: ClientSocket) -> None:
         self._handshakes = handshakes
         self._client = client
-        self._tcp: asyncio.Transport  # from `connection_made` on
+        self._tcp: asyncio.Transport  # set in `connection_made`
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         self._early = b""
+        """Bytes received while a handshake step is queued or running."""
         self._is_shaking = False
         self._is_open = False
         self._is_paused = False
         self._reason = "the client has left before the handshake"
 
-    # What the TCP transport calls ----------------------------------------------------------------------------------
+    # Callbacks from the TCP transport ------------------------------------------------------------------------------
 
     def connection_made(self, transport: Any) -> None:
         """Wait for the client's first message."""
@@ -54,12 +51,12 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._handshakes.begin(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the buffer that the next bytes are read into."""
+        """Return the shared buffer for encrypted bytes."""
         del sizehint
         return self._handshakes.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Decrypt what has come, or go on with the handshake."""
+        """Decrypt the received bytes, or continue the handshake."""
         data = self._handshakes.read_buffer[:nbytes]
         if self._is_open:
             self._incoming.write(data)
@@ -75,31 +72,31 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._step()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell whoever has the connection."""
+        """Notify the client socket, or report a failed handshake if the connection never opened."""
         if self._is_open:
             self._client.connection_lost(exc)
         else:
             self._handshakes.lost(self, self._address, self._reason)
 
     def pause_writing(self) -> None:
-        """Tell the client's socket that too much waits."""
+        """Notify the client socket that the write buffer is full."""
         if self._is_open:
             self._client.pause_writing()
 
     def resume_writing(self) -> None:
-        """Tell the client's socket that there is room again."""
+        """Notify the client socket that the write buffer has drained."""
         if self._is_open:
             self._client.resume_writing()
 
     # The handshake -------------------------------------------------------------------------------------------------
 
     def abort_handshake(self, reason: str) -> None:
-        """End the connection before its handshake is done."""
+        """Abort the connection before its handshake is complete."""
         self._reason = reason
         self._tcp.abort()
 
     def _refuse_plain(self) -> None:
-        """Tell a client without TLS what is wrong, in the protocol that it speaks."""
+        """Reject a plaintext client with an error in its own protocol."""
         self._reason = "the client does not speak TLS"
         self._tcp.write(self._client.WITHOUT_TLS)
         self._tcp.close()
@@ -111,21 +108,21 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._handshakes.step(self)
 
     def advance_handshake(self, context: ssl.SSLContext) -> Exception | None:
-        """Take the next step of the handshake; return why it is not done, None if it is. Runs in the thread."""
+        """Run one handshake step on the handshake thread. Return None if complete, otherwise the exception."""
         try:
             if self._tls is None:
                 self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
             self._tls.do_handshake()
-        except Exception as error:  # whatever it is ends this connection alone, and not the thread
+        except Exception as error:  # any error must end only this connection, not the thread
             return error
         return None
 
     def handshake_advanced(self, error: Exception | None) -> None:
-        """Go on after a step of the handshake. error: what `shake` has returned."""
+        """Handle the result of `advance_handshake` on the event loop."""
         self._is_shaking = False
         if self._tcp.is_closing():
             return
-        self._send()  # an alert, if it has failed
+        self._send()  # the next handshake message, or an alert
         if error is None:
             self._open()
         elif not isinstance(error, ssl.SSLWantReadError):
@@ -161,7 +158,7 @@ class TlsSocket(asyncio.BufferedProtocol):
     # Decrypting and encrypting -------------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Hand on what can be decrypted, unless the client's socket is paused."""
+        """Decrypt and forward the buffered bytes, unless reading is paused."""
         assert self._tls is not None, "read before the handshake"
         more = True
         while more and not self._is_paused and not self.is_closing():
@@ -173,76 +170,76 @@ class TlsSocket(asyncio.BufferedProtocol):
                     count: Any = self._tls.read(len(buffer) - filled, buffer[filled:])
                     filled += count
                     ended = not count
-                    # To ask is quicker than to be told by an exception.
+                    # Checking for pending data is faster than catching SSLWantReadError.
                     more = bool(self._incoming.pending or self._tls.pending())
             except ssl.SSLWantReadError:
                 more = False
-            except ssl.SSLError:  # what has come is damaged
+            except ssl.SSLError:  # corrupt TLS record
                 self.abort()
                 return
             if filled:
                 self._client.buffer_updated(filled)
             if ended:
                 self.close()
-        self._send()  # an answer to a change of keys
+        self._send()  # reply to a key update, if any
 
     def _send(self) -> None:
         if self._outgoing.pending:
             self._tcp.write(self._outgoing.read())
 
-    # What the client's socket calls, as of any transport -----------------------------------------------------------
+    # The transport interface for the client socket -----------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Encrypt and write."""
+        """Encrypt the data and write it to the TCP transport."""
         assert self._tls is not None, "written before the handshake"
         rest = memoryview(data)
         try:
             while rest:
                 rest = rest[self._tls.write(rest) :]
-        except ssl.SSLError:  # the client has broken the protocol, which is noticed at the next reading as well
+        except ssl.SSLError:  # the client has violated the TLS protocol
             self.abort()
         else:
             self._send()
 
     def pause_reading(self) -> None:
-        """Read nothing more."""
+        """Stop reading and decrypting."""
         self._is_paused = True
         self._tcp.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again, first what has come before the pause."""
+        """Resume reading, starting with the bytes buffered before the pause."""
         self._is_paused = False
         self._tcp.resume_reading()
         asyncio.get_running_loop().call_soon(self._read)
 
     def set_write_buffer_limits(self, high: int) -> None:
-        """Say how many bytes may wait before the client's socket hears `pause_writing`."""
+        """Set the write buffer size at which `pause_writing` is called."""
         self._tcp.set_write_buffer_limits(high=high)
 
     def get_write_buffer_size(self) -> int:
-        """Return how many bytes wait to be written."""
+        """Return the number of bytes in the write buffer."""
         return self._tcp.get_write_buffer_size()
 
     def get_extra_info(self, name: str) -> Any:
-        """Return what is known of the connection; `ssl_object` for its certificate."""
+        """Return transport information as asyncio does. `ssl_object` gives access to the client's certificate."""
         return self._tls if name == "ssl_object" else self._tcp.get_extra_info(name)
 
     def can_write_eof(self) -> bool:
-        """Tell that the client hears of the end in TLS's own way."""
+        """Return False, because TLS does not support half-closing here."""
         return False
 
     def is_closing(self) -> bool:
-        """Tell whether the connection is closed, or about to be."""
+        """Return whether the connection is closing or closed."""
         return self._tcp.is_closing()
 
     def close(self) -> None:
-        """Say that this is the end, and close when what was written has gone out."""
+        """Send close_notify, and close the connection once the write buffer is flushed."""
         if self._tls is not None and not self.is_closing():
-            with contextlib.suppress(ssl.SSLError):  # the client need not say so too
+            with contextlib.suppress(ssl.SSLError):  # do not wait for the client's close_notify
                 self._tls.unwrap()
             self._send()
         self._tcp.close()
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close the connection immediately, discarding buffered data."""
         self._tcp.abort()

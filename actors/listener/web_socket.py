@@ -1,7 +1,6 @@
-"""WebSocket for one MQTT client: who may connect, and MQTT's bytes in binary messages. It does no input or output.
+"""WebSocket framing and origin checks for one MQTT client, without I/O.
 
-Browsers send the page's `Origin`. Without a look at it any page could speak to a broker on the machine of whoever reads
-that page, where no password is asked for.
+Without the `Origin` check, any web page could connect to a broker on its visitor's machine, which may need no password.
 """
 
 from __future__ import annotations
@@ -21,17 +20,14 @@ from cluster.loopback import is_loopback
 
 PATH = "/mqtt"
 FIRST_BYTES = 64 << 10
-"""Size of a message before the broker has answered. A message is held until all of it is there."""
+"""Maximum message size until the broker's first reply. A message is buffered until it is complete."""
 
 log = logging.getLogger("kittiwake.websocket")
-log.setLevel(logging.CRITICAL)  # the library tells of each connection, and of each bad one with a traceback
+log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one
 
 
 class WebSocket:
-    """The frames of one connection.
-
-    is_local: clients connect to loopback. is_over: nothing more is to be sent or received.
-    """
+    """The WebSocket state of one connection. `is_local` means that the client connected to a loopback address."""
 
     def __init__(self, origins: Sequence[str], message_bytes: int, *, is_local: bool) -> None:
         self._origins = origins
@@ -39,9 +35,10 @@ class WebSocket:
         self._is_local = is_local
         self._frames = ServerProtocol(subprotocols=[Subprotocol("mqtt")], max_size=FIRST_BYTES, logger=log)
         self.is_over = False
+        """Whether the WebSocket has closed."""
 
     def received(self, data: bytes) -> bytes:
-        """Take bytes from the socket; return those of MQTT in them."""
+        """Process bytes from the socket, and return the MQTT bytes that they carry."""
         self._frames.receive_data(data)
         found = []
         for event in self._frames.events_received():
@@ -55,21 +52,21 @@ class WebSocket:
         return b"".join(found)
 
     def send(self, data: bytes) -> None:
-        """Send bytes as one binary message; nothing if the connection is not open."""
+        """Queue the bytes as one binary message, if the connection is open."""
         if self._frames.state is State.OPEN:
             self._frames.max_message_size = self._message_bytes
             self._frames.send_binary(data)
 
     def close(self) -> None:
-        """Say that this is the end."""
+        """Queue a close frame."""
         if self._frames.state is State.OPEN:
             self._frames.send_close(CloseCode.NORMAL_CLOSURE)
         self.is_over = True
 
     def to_send(self) -> bytes:
-        """Return what is to be written to the socket."""
+        """Return the queued bytes to write to the socket."""
         writes = self._frames.data_to_send()
-        self.is_over = self.is_over or b"" in writes  # an empty piece is the end
+        self.is_over = self.is_over or b"" in writes  # an empty chunk signals end of stream
         return b"".join(writes)
 
     def _response(self, request: Request) -> Response:
@@ -84,9 +81,9 @@ class WebSocket:
         return self._frames.accept(request)
 
     def _may_connect(self, origin: str, host: str) -> bool:
-        """Tell whether a page may connect: one that the configuration names, or one of the host that it connects to.
+        """Return whether the origin is listed in `mqtt.origins`, or has the same host as the request.
 
-        On loopback that host must be called so as well: any name can be made to lead there.
+        On a loopback connection, that host must also be a loopback name, to prevent DNS rebinding.
         """
         if origin in self._origins or "*" in self._origins:
             return True

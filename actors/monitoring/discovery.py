@@ -1,9 +1,8 @@
-"""Where Prometheus finds the endpoints of a cluster: a document that follows the roles as they come and go.
+"""Prometheus service discovery: a JSON document that lists the metrics endpoints of the current slices.
 
-The coordinator's endpoint serves it (`http_sd_configs`), and it is in the data directory (`file_sd_configs`), replaced
-as a whole when something in it changes.
-
-A slice's `instance` is its layer and slot, not an address: whoever plays it next continues its series.
+The coordinator serves it over HTTP (`http_sd_configs`) and atomically rewrites it in the data directory
+(`file_sd_configs`). A slice's `instance` label is its layer and slot, not its address, so a replacement process
+continues the same time series.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ log = logging.getLogger("kittiwake")
 
 
 def targets_document(cluster: str, endpoints: Mapping[Peer, str]) -> bytes:
-    """Return the document: a target for each slice, labelled with the cluster's name and the instance."""
+    """Return the discovery document: one target per process, with `cluster` and `instance` labels."""
     groups = [
         {"targets": [address], "labels": {"cluster": cluster, "instance": instance_of(peer)}}
         for peer, address in sorted(endpoints.items())
@@ -34,12 +33,12 @@ def targets_document(cluster: str, endpoints: Mapping[Peer, str]) -> bytes:
 
 
 def instance_of(peer: Peer) -> str:
-    """Return what the slice is called in Prometheus: `matcher-0`; the coordinator is alone."""
+    """Return a process's `instance` label, such as `matcher-0` or `coordinator`."""
     return peer.layer if peer == COORDINATOR_PEER else f"{peer.layer}-{peer.slot}"
 
 
 class TargetsFile:
-    """Keeps the document on disk up to date. document: returns its content; None leaves the file as it is."""
+    """Keeps the discovery file up to date. `document` returns its content, or None to leave it unchanged."""
 
     def __init__(self, directory: Path, document: Callable[[], bytes | None]) -> None:
         self._path = directory / FILE_NAME
@@ -55,14 +54,14 @@ class TargetsFile:
         self._next = self._loop.call_later(LOOK_S, self._look)
 
     def close(self) -> None:
-        """Stop, and leave an empty list: the cluster ends."""
+        """Stop updating the file, and write an empty target list because the cluster is stopping."""
         if self._next is not None:
             self._next.cancel()
         self._document = lambda: b"[]\n"
         self._try()
 
     def _try(self) -> None:
-        """Write the document if it has changed. Where that fails it is tried again, and the cluster goes on."""
+        """Write the document if it has changed. A failure is logged once and retried at the next poll."""
         document = self._document()
         if document is None or document == self._written:
             return

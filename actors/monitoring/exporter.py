@@ -1,13 +1,13 @@
-"""One process's metrics for Prometheus, by HTTP: what the machine counts is read when somebody asks, and only then.
+"""Serves one process's metrics to Prometheus over HTTP. The values are read on demand, at each scrape.
 
-Each process has an endpoint of its own. One for each node would have to ask the others there, and would be one more
-thing to find and to fail; Ray's own agent gives out what it got ten seconds ago, and not all of it.
+Each process has its own endpoint. A per-node endpoint would be one more component to discover and to fail, and Ray's
+metrics agent serves incomplete values that are ten seconds old.
 
-The server has a thread of its own. The values are taken on the machine's loop, between two turns, so that they belong
-together; made into text they are on the server's thread, so that nobody waits for that.
+The values are read on the event loop between two turns, so they are consistent. They are formatted on the server's
+thread, so the state machine does not wait for that.
 
-    /metrics   in the format that the scraper asks for (prometheus-client's)
-    /targets   the coordinator's: all endpoints there are, as Prometheus's HTTP service discovery wants them
+    /metrics   in the format that the scraper requests
+    /targets   coordinator only: all endpoints, for Prometheus's HTTP service discovery
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from cluster.metrics import Kind
 from cluster.metrics.series import Series
 
 TOKEN_BYTES = 16
-"""The shortest token that is accepted."""
+"""Minimum length of the bearer token."""
 ANSWER_S = 5.0
-"""How long a scrape waits for the machine's turn to end, and for a scraper that sends no request."""
+"""Timeout for reading the values on the event loop, and for receiving a scraper's request."""
 POLL_S = 0.1
 AT_ONCE = 4
-"""Scrapes that are answered at the same time; others get status 503."""
+"""Maximum concurrent scrapes. Further requests get status 503."""
 
 Answer = TypeVar("Answer")
 
@@ -49,7 +49,7 @@ log = logging.getLogger("kittiwake")
 
 
 def read_token(settings: Metrics) -> bytes | None:
-    """Return what scrapers must present; None for nothing. Raises ConfigError, which names the file."""
+    """Return the bearer token that scrapers must send, or None if none is configured. Raises ConfigError."""
     if settings.token_file is None:
         return None
     path = Path(settings.token_file).expanduser()
@@ -66,15 +66,18 @@ def read_token(settings: Metrics) -> bytes | None:
 
 
 class Exporter:
-    """Serves what `series` returns, which is called on the loop that this is made on.
+    """An HTTP server for metrics. Both callbacks run on the event loop that creates the exporter.
 
-    port:    0, or where it is taken, for any free one.
-    host:    where to listen, if the settings do not name an address of this node.
-    targets: what /targets answers with, a JSON document, called on the loop as well; it returns None while that is not
-             known, and scrapers go by what they have heard before. None for no such page.
-    address: `host:port`, as others are to be told.
+    Args:
+        series: Returns the current metrics.
+        host: The host to advertise if `settings.host` is a wildcard address.
+        port: The port to listen on. If it is 0 or in use, any free port is used.
+        targets: Returns the JSON document for /targets, or None while it is unknown, so that scrapers keep their
+            previous list. Without this callback there is no such route.
 
-    Raises: ConfigError about the token; OSError if there is no such address.
+    Raises:
+        ConfigError: The token file is unusable.
+        OSError: The address cannot be bound.
     """
 
     def __init__(
@@ -99,20 +102,21 @@ class Exporter:
         except OSError as error:
             if not port:
                 raise
-            log.warning("metrics: %s:%d: %s; any free port is taken instead", settings.host, port, error.strerror)
+            log.warning("metrics: %s:%d: %s; using a free port instead", settings.host, port, error.strerror)
             self._server = _Server((settings.host, 0), _Handler)
         self._server.set_app(self._app)
         bound = self._server.server_address[1]
         everywhere = settings.host in ("0.0.0.0", "::", "")
         named = host if everywhere else settings.host
         self.address = f"[{named}]:{bound}" if ":" in named else f"{named}:{bound}"
+        """The advertised `host:port`."""
         self._thread = threading.Thread(
             target=self._server.serve_forever, kwargs={"poll_interval": POLL_S}, name="metrics", daemon=True
         )
         self._thread.start()
 
     def close(self) -> None:
-        """Have the server end, which takes up to POLL_S; return at once."""
+        """Stop the server in the background, which takes up to POLL_S."""
         threading.Thread(target=self._end, name="metrics-end", daemon=True).start()
 
     def _end(self) -> None:
@@ -127,9 +131,11 @@ class Exporter:
                 start_response, "401 Unauthorized", b"a bearer token is needed\n", ("WWW-Authenticate", "Bearer")
             )
         if environ["REQUEST_METHOD"] != "GET":
-            return _say(start_response, "405 Method Not Allowed", b"GET alone\n", ("Allow", "GET"))
+            return _say(start_response, "405 Method Not Allowed", b"only GET is allowed\n", ("Allow", "GET"))
         if not self._places.acquire(blocking=False):
-            return _say(start_response, "503 Service Unavailable", b"others are being answered\n", ("Retry-After", "1"))
+            return _say(
+                start_response, "503 Service Unavailable", b"too many concurrent scrapes\n", ("Retry-After", "1")
+            )
         try:
             match environ["PATH_INFO"]:
                 case "/metrics":
@@ -145,7 +151,7 @@ class Exporter:
                     return _say(start_response, "404 Not Found", f"there is {pages}\n".encode())
         except (concurrent.futures.TimeoutError, RuntimeError) as error:
             log.info("metrics: no answer: %s", error)
-            return _say(start_response, "503 Service Unavailable", b"the machine does not answer\n")
+            return _say(start_response, "503 Service Unavailable", b"the event loop is not responding\n")
         finally:
             self._places.release()
 
@@ -172,17 +178,17 @@ class Exporter:
 
 
 class _Families(Collector):
-    """Makes prometheus-client's families of our series, which come ordered by metric."""
+    """Converts Series, which must be grouped by metric, to prometheus-client metric families."""
 
     def __init__(self, taken: Callable[[], list[Series]]) -> None:
         self._taken = taken
 
     def describe(self) -> Iterable[Family]:
-        """Nothing beforehand: what there is depends on the layer."""
+        """Describe no metrics in advance, because the set depends on the layer."""
         return []
 
     def collect(self) -> Iterator[Family]:
-        """Yield the families."""
+        """Yield one family per metric."""
         family: Family | None = None
         present = None
         for series in self._taken():
@@ -230,13 +236,13 @@ class _Server(ThreadingMixIn, WSGIServer):
         super().__init__(address, handler)
 
     def server_bind(self) -> None:
-        """Bind; without looking up a name for the address, as the base class does."""
+        """Bind the socket, skipping the reverse DNS lookup of the base class."""
         TCPServer.server_bind(self)
         self.server_name, self.server_port = str(self.server_address[0]), int(self.server_address[1])
         self.setup_environ()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A scraper that goes away is no news."""
+        """Log failed requests at debug level only, because scrapers often disconnect."""
         log.debug("metrics: a request of %s failed", client_address, exc_info=True)
 
 
@@ -244,4 +250,4 @@ class _Handler(WSGIRequestHandler):
     timeout = ANSWER_S
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Requests are not logged."""
+        """Suppress the access log."""

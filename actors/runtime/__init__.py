@@ -1,1 +1,11 @@
-"""Runs a state machine on an event loop, and connects it to its peers."""
+"""Runs a state machine on an event loop, and connects it to its peers.
+
+shell           feeds events to the state machine and executes its instructions
+start           opens the ports and files of a slice or the coordinator, and creates its shell
+lanes           the acknowledged links to peers, with reconnection
+transport       the TCP protocol of a lane, with its handshake
+performers      interfaces of the components that execute non-socket instructions
+authenticating  password hashing and directory lookups
+filter_worker   the subprocess that parses expensive filters
+node            CPU and memory measurements
+"""

@@ -1,7 +1,7 @@
-"""The slow checks of logins, for one connection point.
+"""Runs the slow login checks of a connection point.
 
-Passwords are hashed in a thread of their own. An existing directory of users is asked over HTTP
-(`cluster/users/directory.py`).
+Passwords are hashed on a dedicated thread. An external user directory is queried over HTTP; see
+`cluster/users/directory.py` for the protocol.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certifi
 from cluster.users.gate import DirectoryCheck, LoginRequest
 
 NICENESS = 5
-"""Of the thread, where threads have one: clients that are logged in go before those who log in."""
+"""Niceness of the hashing thread, so that connected clients take priority over logins."""
 DIRECTORY_S = 2.0
 
 log = logging.getLogger("kittiwake")
 
 
 class Authenticator:
-    """Carries out Authenticate; its result goes to the machine as Authenticated.
+    """Executes Authenticate instructions, and reports each result as an Authenticated event.
 
-    Passwords are checked one after the other. Questions to the directory run side by side.
+    Passwords are checked one at a time. Directory requests run concurrently.
     """
 
     def __init__(self, tell: Callable[[Authenticated], None]) -> None:
-        """tell: takes the answer; called in the thread as well as on the running loop."""
+        """`emit` receives each result, and is called from both the hashing thread and the event loop."""
         self._tell = tell
         self._loop = asyncio.get_running_loop()
         self._hashing = ThreadPoolExecutor(1, "authenticating", initializer=_step_back)
         self._asking: set[asyncio.Task[None]] = set()
 
     def check(self, connection: int, check: Any) -> None:
-        """Begin a check."""
+        """Start a login check in the background."""
         if isinstance(check, DirectoryCheck):
             task = self._loop.create_task(self._ask(connection, check))
             self._asking.add(task)
@@ -56,7 +56,7 @@ class Authenticator:
     def _hash(self, connection: int, check: Any) -> None:
         try:
             result = check.run()
-        except Exception as error:  # such as too little memory
+        except Exception as error:  # for example MemoryError
             log.error("a login could not be checked, and is refused", exc_info=error)
             result = None
         self._tell(Authenticated(connection, result))
@@ -64,13 +64,13 @@ class Authenticator:
     async def _ask(self, connection: int, check: DirectoryCheck) -> None:
         try:
             answer = await ask_directory(check.hook, check.request)
-        except Exception as error:  # without an answer the login would occupy its place among the checks for good
-            log.error("the directory could not be asked", exc_info=error)
+        except Exception as error:  # always reply, or the login would hold its check slot forever
+            log.error("the user directory could not be queried", exc_info=error)
             answer = DirectoryAnswer(failure=type(error).__name__)
         self._tell(Authenticated(connection, answer))
 
     def close(self) -> None:
-        """Cancel the checks that are not done."""
+        """Cancel the pending checks."""
         self._hashing.shutdown(wait=False, cancel_futures=True)
         for task in self._asking:
             task.cancel()
@@ -117,7 +117,7 @@ async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
 
 @lru_cache(maxsize=4)
 def _context(ca: str | None) -> ssl.SSLContext:
-    """Return the context for a directory. Raises ValueError rather than trust the system's authorities instead."""
+    """Return the TLS context for a directory. An empty `ca` raises ValueError, and never selects the system's CAs."""
     if ca is None:
         return ssl.create_default_context()
     if not (certificates := certificates_in(ca)):

@@ -1,9 +1,8 @@
-"""The process that parses a connection point's costly filters
-(`cluster/connection_point/subscribing/filter_parsing.py`).
+"""The subprocess that parses expensive filters for a connection point.
 
-It starts with the first such filter and ends when its stdin closes, so also when the connection point is killed. A
-thread would hold the interpreter's lock, and the processes of a ProcessPoolExecutor outlive a parent that is killed.
-Tasks and results are pickled; the pipes join these two processes alone.
+It starts with the first such filter and exits when its stdin closes, which includes the parent being killed. A thread
+would hold the GIL, and ProcessPoolExecutor workers outlive a killed parent. Tasks and results are pickled, which is
+safe because only these two processes share the pipes.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ log = logging.getLogger("kittiwake")
 
 
 class FilterWorker:
-    """Carries out ParseFilter, one task after the other. tell: takes each FilterParsed; called in a thread."""
+    """Executes ParseFilter instructions one at a time, and passes each FilterParsed to `emit` from a thread."""
 
     def __init__(self, tell: Callable[[FilterParsed], None]) -> None:
         self._tell = tell
@@ -37,11 +36,11 @@ class FilterWorker:
         self._process: subprocess.Popen[bytes] | None = None
 
     def parse(self, user: str, task: Any) -> None:
-        """Begin a task."""
+        """Queue a parsing task."""
         self._thread.submit(lambda: self._tell(FilterParsed(user, self._result(task))))
 
     def close(self) -> None:
-        """Cancel the tasks that wait, and end the process."""
+        """Cancel the queued tasks and stop the subprocess."""
         self._thread.shutdown(cancel_futures=True)
         self._end_process()
 
@@ -56,8 +55,8 @@ class FilterWorker:
             pickle.dump(task, self._process.stdin)
             self._process.stdin.flush()
             return pickle.load(self._process.stdout)
-        except Exception as error:  # whatever it is, the client must get its answer
-            log.error("the process for costly filters has failed, and is started anew for the next one: %r", error)
+        except Exception as error:  # the client must get a reply whatever the error
+            log.error("the filter parsing process failed, and will be restarted for the next filter: %r", error)
             self._end_process()
             return None
 
@@ -69,8 +68,8 @@ class FilterWorker:
 
 
 def serve() -> None:
-    """Run the tasks that come on stdin and write their results to stdout, until either is closed."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the cluster, which ends this process
+    """Run the tasks read from stdin and write their results to stdout, until either pipe closes."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C and stops this process
     with contextlib.suppress(EOFError, BrokenPipeError):
         while True:
             pickle.dump(pickle.load(sys.stdin.buffer).run(), sys.stdout.buffer)

@@ -1,7 +1,7 @@
-"""The lanes of one process to its peers: dialled, taken up again after a cut, and read in turns.
+"""Manages the lanes from one process to its peers: dialling, reconnecting and reading them fairly.
 
-What peers send is told to the shell one message at a time. A turn of the event loop takes messages for `turn_ns`; what
-is left waits for the next turns, and its sockets are not read until then.
+Received messages are dispatched one at a time, for at most `turn_ns` per event loop iteration (a turn). The remaining
+messages wait for later turns, and their sockets are paused until then.
 """
 
 from __future__ import annotations
@@ -28,31 +28,32 @@ from cluster.wire.codec import decode_message
 from cluster.wire.lane import Lane
 
 TURN_NS = 50_000_000
-"""How long one turn takes messages from lanes; the message under way is finished. Without this limit a turn would take
-all that lies in a socket, up to 2 MB: the removal of 100,000 subscriptions, 0.7 s of one core, longer on a busy one."""
+"""Time budget for lane messages per event loop iteration. The message in progress is always finished.
+
+Without it, one iteration would process a full 2 MB socket buffer. If that holds 100,000 unsubscriptions, it takes 0.7
+s.
+"""
 REDIAL_S = 0.1
 
 log = logging.getLogger("kittiwake")
 
 
 class Dispatch(Protocol):
-    """Hands an event to the machine. decoding_ns: how long it took to decode the event."""
+    """A callback that passes an event to the state machine."""
 
     def __call__(self, event: Event, decoding_ns: int = 0) -> None:
-        """Take the event."""
+        """Dispatch an event, whose decoding took `decoding_ns`."""
         ...
 
 
 class PeerLink:
-    """The lane to one incarnation of a peer, and the connection that carries it now.
-
-    member: the address to dial; its incarnation 0 takes any that answers there. None where the peer dials us.
-    """
+    """The lane to one incarnation of a peer, and the connection that currently carries it."""
 
     def __init__(self, identity: Identity, member: Member | None) -> None:
         self.identity = identity
         self.peer = identity.peer
         self.member = member
+        """The address to dial, or None if the peer dials this process. Incarnation 0 accepts any incarnation."""
         self.lane = Lane()
         self.protocol: LaneProtocol | None = None
         self.dialling: asyncio.Task[None] | None = None
@@ -61,9 +62,10 @@ class PeerLink:
 class Lanes:
     """All lanes of one process.
 
-    dispatch: hands an event to the machine. runs: whether the shell has neither stopped nor failed.
-    turn_ns:  how long one turn takes messages; None for no limit.
-    links:    the lane to each peer. _gone: the newest incarnation of each peer that the machine has disconnected.
+    Args:
+        dispatch: Passes an event to the state machine.
+        runs: Returns whether the shell is still running.
+        turn_ns: Time budget for messages per event loop iteration, or None for no limit.
     """
 
     def __init__(
@@ -80,19 +82,20 @@ class Lanes:
         self._owners: dict[LaneProtocol, PeerLink] = {}
         self._dirty: dict[Peer, PeerLink] = {}
         self._gone: dict[Peer, int] = {}
+        """The newest fenced incarnation of each peer. It and older ones may not connect again."""
         self._flushing = False
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._turn_ends_ns: int | None = None  # None until something is taken from a lane
-        self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames that were read and not handled, in order
+        self._turn_ends_ns: int | None = None  # None until this turn has processed a message
+        self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
 
     async def listen(self, host: str, port: int) -> int:
-        """Open the lane port on `host`, any free one for 0; return its number."""
+        """Listen for peers on this port (0 for any free port), and return the port number."""
         self.server = await self._loop.create_server(lambda: self._protocol(None), host, port)
         bound: int = self.server.sockets[0].getsockname()[1]
         return bound
 
     def close(self) -> None:
-        """Close the port and every lane, after what was written has gone out."""
+        """Close the port, and close every lane once its write buffer is flushed."""
         if self.server is not None:
             self.server.close()
         for link in self.links.values():
@@ -103,25 +106,25 @@ class Lanes:
 
     def _run(self, work: Any) -> asyncio.Task[Any]:
         task: asyncio.Task[Any] = self._loop.create_task(work)
-        self._tasks.add(task)  # the loop itself holds tasks weakly
+        self._tasks.add(task)  # the event loop holds only weak references to tasks
         task.add_done_callback(self._tasks.discard)
         return task
 
     def tick(self, now_ms: int) -> None:
-        """Tell every lane the time."""
+        """Advance the timers of every lane."""
         for peer, link in self.links.items():
             link.lane.tick(now_ms)
             self._dirty[peer] = link
 
     def backlogs(self) -> list[Backlog]:
-        """Return what each peer has yet to confirm: the least since the last call."""
+        """Return each peer's minimum unacknowledged backlog since the previous call."""
         return [(*peer, *link.lane.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
 
     def send(self, peer: Peer, body: bytes) -> None:
-        """Have an encoded message sent with the next `flush`."""
+        """Queue an encoded message for the next `flush`."""
         link = self.links.get(peer)
         if link is None:
-            # An operator may have left before its question was answered.
+            # An admin client may disconnect before its request is answered.
             assert peer in self._gone or peer.layer == OPERATOR, f"{self._own.peer} has no lane to {peer}"
             log.debug("%s: %d bytes to %s, which is gone", self._own.peer, len(body), peer)
             return
@@ -129,22 +132,22 @@ class Lanes:
         self._dirty[peer] = link
 
     def held_bytes(self) -> int:
-        """Return how many bytes connected peers have not confirmed yet."""
+        """Return the number of bytes that connected peers have not yet acknowledged."""
         return sum(link.lane.held_bytes for link in self.links.values() if link.protocol is not None)
 
     def await_flushed(self) -> None:
-        """Tell the machine Flushed once all peers have confirmed everything."""
+        """Dispatch Flushed once all peers have acknowledged everything sent."""
         self._flushing = True
         self._loop.call_soon(self.see_flushed)
 
     def see_flushed(self) -> None:
-        """Tell the machine Flushed if it waits for that and nothing is unconfirmed."""
+        """Dispatch Flushed if it was requested and nothing is unacknowledged."""
         if self._flushing and not any(link.lane.held_bytes for link in self.links.values()):
             self._flushing = False
             self._dispatch(Flushed())
 
     def flush(self) -> None:
-        """Write what is to be sent, one write a peer."""
+        """Write the queued messages, with one write per peer."""
         if self._dirty:
             dirty, self._dirty = self._dirty, {}
             for link in dirty.values():
@@ -153,7 +156,7 @@ class Lanes:
                     link.protocol.write(pieces)
 
     def connect(self, member: Member) -> None:
-        """Dial a peer until there is a lane; nothing if there is one to this incarnation."""
+        """Dial a peer until it connects, unless a lane to this incarnation already exists."""
         identity = Identity(member.layer, member.slot, member.incarnation)
         link = self.links.get(member.peer)
         if link is not None and link.identity == identity:
@@ -164,7 +167,7 @@ class Lanes:
         link.dialling = self._run(self._dial(link))
 
     def disconnect(self, member: Member) -> None:
-        """End the lane to a peer, and let neither this incarnation nor older ones connect again."""
+        """Close the lane to a peer, and fence this incarnation and all older ones."""
         self._gone[member.peer] = max(member.incarnation, self._gone.get(member.peer, 0))
         link = self.links.get(member.peer)
         if link is not None and link.identity.incarnation <= member.incarnation:
@@ -181,7 +184,7 @@ class Lanes:
             link.protocol.abort(reason)
 
     async def _dial(self, link: PeerLink) -> None:
-        """Open a connection for the link; on failure try again until the link is dropped."""
+        """Connect the link, retrying until it succeeds or the link is dropped."""
         assert link.member is not None, "only known addresses are dialled"
         target = Identity(*link.peer, link.member.incarnation)
         while self._runs() and self.links.get(link.peer) is link and link.protocol is None:
@@ -208,7 +211,7 @@ class Lanes:
         link = self.links.get(other.peer)
         if link is None or link.identity.incarnation < other.incarnation:
             return 0
-        return link.lane.received if link.identity == other else None  # None refuses an older incarnation
+        return link.lane.received if link.identity == other else None  # None rejects an older incarnation
 
     def _up(self, protocol: LaneProtocol, other: Identity, peer_received: int) -> None:
         link = self.links.get(other.peer)
@@ -233,7 +236,7 @@ class Lanes:
     def _frames(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
         link = self._owners.get(protocol)
         if link is None:
-            return  # replaced
+            return  # a newer connection has replaced this one
         peer = link.peer
         self._dirty[peer] = link
         for place, body in enumerate(bodies):
@@ -250,27 +253,27 @@ class Lanes:
                 event = Received(peer, decode_message(message))
                 self._dispatch(event, perf_counter_ns() - began_ns)
                 if self._owners.get(protocol) is not link:
-                    return  # that was its last word
+                    return  # handling the message closed this lane
         self.see_flushed()
 
     def _wait(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
-        """Keep these frames for a later turn, behind other lanes that wait, and do not read this lane until then."""
+        """Queue these frames for a later turn, behind other waiting lanes, and pause the socket until then."""
         assert protocol not in self._waiting, "read while it waits"
         protocol.pause()
         self._waiting[protocol] = bodies
 
     def _end_turn(self) -> None:
-        """Take the frames that wait from the last turn; a lane of which none is left is read again."""
+        """Process the frames left over from the last turn, and resume reading the lanes that have caught up."""
         self._turn_ends_ns = None
         while self._waiting:
             protocol = next(iter(self._waiting))
             self._frames(protocol, self._waiting.pop(protocol))
             if protocol in self._waiting:
-                return  # this turn is over as well
+                return  # this turn's budget is used up too
             protocol.resume()
 
     def _down(self, protocol: LaneProtocol, reason: str) -> None:
-        self._waiting.pop(protocol, None)  # not acknowledged, so the peer sends them again
+        self._waiting.pop(protocol, None)  # unacknowledged, so the peer will retransmit them
         link = self._owners.pop(protocol, None)
         if link is None:
             if self._runs():
@@ -287,7 +290,7 @@ class Lanes:
             link.dialling = self._run(self._dial_later(link))
 
     def _redial_unborn(self, reason: str) -> None:
-        """Dial again for every link without a connection: the one that has ended had not said whose it was."""
+        """Redial every unconnected link, because a connection that failed in its handshake is not tied to a link."""
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.info("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)

@@ -1,5 +1,4 @@
-"""What this process and its node use: memory, and how busy the node is, whoever keeps it busy: slices, clients, Ray, or
-somebody else."""
+"""Measures this process's memory, and the CPU load that all processes together put on its node."""
 
 from __future__ import annotations
 
@@ -13,10 +12,12 @@ STAT: Final = Path("/proc/stat")
 SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 
 BUSY: Final = (0, 1, 2, 5, 6, 7)
-"""Fields of a core's line that count, of proc_stat(5): user, nice, system, irq, softirq, steal (what a hypervisor has
-taken is not there for slices); not idle and iowait. The guests' are within user and nice."""
+"""Busy-time fields of a CPU line in /proc/stat: user, nice, system, irq, softirq and steal.
+
+Steal counts because slices cannot use that time. Guest time is already included in user and nice.
+"""
 COUNTED: Final = 8
-"""Fields that together are all of the core's time."""
+"""Number of leading fields that add up to a core's total time."""
 
 
 def available_cores() -> int:
@@ -26,11 +27,9 @@ def available_cores() -> int:
 
 
 def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
-    """Return for how long the cores that this process may run on have been busy, and how many they are.
+    """Return the cumulative busy time of this process's cores in microseconds, and the number of those cores.
 
-    Shape:  microseconds of all of them together since the node was started, to take differences of; and a number.
-            None if it is not known: not on Linux, and where the kernel does not say it of just these cores.
-    Cost:   some 100 us, once a metrics interval.
+    Returns None if /proc/stat is missing or does not list exactly these cores. A call takes about 100 µs.
     """
     mine = _mine()
     if mine is None:
@@ -41,7 +40,7 @@ def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
             for line in file:
                 name, *fields = line.split()
                 if not name.startswith(b"cpu"):
-                    break  # the cores' lines come first; the long ones about interrupts need not be read
+                    break  # the CPU lines come first; skip the long interrupt lines
                 if name == b"cpu" or int(name[3:]) not in mine:
                     continue
                 ticks = [int(field) for field in fields[:COUNTED]]
@@ -50,28 +49,28 @@ def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
                 total += sum(ticks)
     except (OSError, ValueError, IndexError):
         return None
-    if found != len(mine) or not total:  # in a container the file may number the cores differently, or be empty
+    if found != len(mine) or not total:  # in a container, the file may be empty or number the cores differently
         return None
     return busy * 1_000_000 // os.sysconf("SC_CLK_TCK"), found
 
 
 def resident_bytes() -> int:
-    """Return the memory of this process."""
+    """Return the resident memory of this process in bytes."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
     except OSError:
-        # Not Linux: only the highest value so far is known.
+        # Without /proc, only the peak value is available.
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def _mine() -> set[int] | None:
-    """Return the cores that this process may run on, None where that cannot be asked."""
+    """Return this process's CPU affinity, or None if the platform does not provide it."""
     return os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else None
 
 
 def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:
-    """Return for how long this thread has been ready to run while no core was free; 0 where that is not known."""
+    """Return the total time that this thread has been runnable but waiting for a core, or 0 if unknown."""
     try:
         return int(path.read_bytes().split()[1])
     except (OSError, ValueError, IndexError):

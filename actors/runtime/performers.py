@@ -1,5 +1,4 @@
-"""What a shell needs of those who carry out instructions that are about no socket: they start processes, write files,
-and check logins."""
+"""Interfaces of the components to which a shell delegates process control, file writes and login checks."""
 
 from __future__ import annotations
 
@@ -9,22 +8,24 @@ from cluster.messages import Instruction, Peer, Store
 
 
 class Supervisor(Protocol):
-    """Starts and ends processes for the coordinator, and writes its memory to disk."""
+    """Starts and stops processes for the coordinator, and persists its state."""
 
     def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
-        """Begin to start a process. The shell hears SpawnFailed if that fails, and Died when the process has died."""
+        """Start a process in the background. The shell receives SpawnFailed if that fails, and Died if it dies
+        later.
+        """
         ...
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Begin to end a process; nothing if there is none."""
+        """Stop a process gracefully in the background, if it exists."""
         ...
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        """End a process at once, dead or alive."""
+        """Kill a process immediately, even if it is unresponsive."""
         ...
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Write the memory, and one entry of the history; on disk on return. An exception ends the shell."""
+        """Durably save the coordinator's state and one history entry. An exception stops the shell."""
         ...
 
 
@@ -32,31 +33,31 @@ class SessionWriter(Protocol):
     """Writes a connection point's durable sessions and valid publications."""
 
     def write(self, portion: Store) -> None:
-        """Begin to write a portion, after all earlier ones; call `Shell.stored` when it is on disk."""
+        """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""
         ...
 
     def close(self) -> None:
-        """Write what was given, and let go of the file."""
+        """Write the queued batches and close the file."""
         ...
 
 
 class LoginChecker(Protocol):
-    """Does a connection point's checks that take long."""
+    """Runs a connection point's slow login checks in the background."""
 
     def check(self, connection: int, check: Any) -> None:
-        """Begin a check, and tell the shell Authenticated when it is done."""
+        """Start a check, and dispatch Authenticated when it finishes."""
         ...
 
     def close(self) -> None:
-        """Give up what waits."""
+        """Cancel the pending checks."""
         ...
 
 
 class Closing(Protocol):
-    """Something that ends with the shell."""
+    """A resource that is closed when the shell stops."""
 
     def close(self) -> None:
-        """End it."""
+        """Release the resource."""
         ...
 
 
@@ -64,13 +65,13 @@ class OutputSink(Protocol):
     """Writes an exit point's matched output."""
 
     def perform(self, instruction: Instruction) -> None:
-        """Carry out an instruction, or gather it for `flush`. An exception from either ends the shell."""
+        """Execute an output instruction, or buffer it until `flush`. An exception from either stops the shell."""
         ...
 
     def flush(self) -> None:
-        """Carry out what was gathered, before messages about it are sent."""
+        """Execute the buffered instructions. Called before any message that depends on them is sent."""
         ...
 
     def close(self) -> None:
-        """Seal what there is, and let go of the files."""
+        """Seal the remaining rows and close the files."""
         ...

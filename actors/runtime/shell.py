@@ -1,15 +1,14 @@
-"""Runs one machine on an asyncio loop: sockets and the clock in, bytes out. It decides nothing.
+"""Runs one state machine on an asyncio loop: feeds it socket and timer events, and executes its instructions.
 
-Everything that arrives in one turn of the loop is handed to the machine at once; then comes Drained, and what the
-machine asked to send goes out, one write a peer. So batches are as large as the load makes them and no timer is needed.
-Only the single small messages of many clients wait for each other (`gathering.py`).
-A turn takes messages from lanes for TURN_NS, and what is left waits for the next turns: so Ticks come in time, and
-heartbeats reach the coordinator.
+All input of one loop iteration (a turn) is dispatched immediately, followed by a Drained event. The output is then
+flushed with one write per peer. Batches therefore grow with the load and need no timer; only small messages from many
+clients are delayed (`listener/gathering.py`). Lane messages are limited to TURN_NS per turn, so that ticks and
+heartbeats stay on time.
 
-A machine that raises is finished: the shell reports it and calls `failed`; nothing of it is used again.
+A state machine that raises an exception is never used again: the shell logs the error and calls `failed`.
 
-While the coordinator's memory waits for disk space, all later instructions wait behind it, as they may rely on it. Only
-operators' queries and the goodbye to clients pass.
+If the coordinator's state cannot be persisted because the disk is full, all later instructions wait, since they may
+depend on it. Only admin queries and the shutdown notice for clients bypass that queue.
 """
 
 from __future__ import annotations
@@ -75,9 +74,9 @@ from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
-"""So long after the last tick, the next one does not wait for the loop's timer."""
+"""If the last tick is older than this, a client event triggers the next tick without waiting for the timer."""
 YIELD_NS_MOST = 10_000_000
-"""The most that a busy machine adds to the pause between two steps of background work."""
+"""Maximum time that CPU contention adds to the pause between two steps of background work."""
 
 DRAINED = Drained()
 RESTING = Drained(rested=False)
@@ -86,10 +85,10 @@ log = logging.getLogger("kittiwake")
 
 
 class Handler(Protocol):
-    """A machine, or a role around it."""
+    """A state machine, or a wrapper around one."""
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it."""
+        """Process one event and return the resulting instructions."""
         ...
 
 
@@ -100,16 +99,18 @@ def _needs_no_disk(instruction: Instruction) -> bool:
 
 
 class Shell:
-    """Drives `handler` as `own`. failed: called once with the exception of a machine that raised.
+    """Drives one state machine and owns its lanes, client sockets and timer.
 
-    handler:    None until a role knows the ports that it is to announce; what happens before it is set is not told.
-    certificate_files: with which the client port speaks TLS; None for a port without it.
-    supervisor: the coordinator's; roles ask for nothing that takes one.
-    session_writer: a connection point's; it says `stored`.
-    measures:   told how long everything took; None for nobody.
-    turn_ns:    how long one turn takes messages from lanes. None for no limit, the coordinator's: it must have heard
-                all heartbeats before a Tick lets it judge who is silent.
-    output: an exit point's; it says `tell`. login_checker: a connection point's, likewise.
+    Args:
+        own: The identity of this process.
+        handler: The state machine. It may be set later, once the ports are known; earlier events are dropped.
+        failed: Called with the exception if the state machine raises.
+        certificate_files: The client port's TLS certificate, or None for plaintext.
+        supervisor: For the coordinator only.
+        session_writer: For connection points only. It reports progress through `stored`.
+        measures: Collects the processing times, if given.
+        turn_ns: Time budget for lane messages per turn. The coordinator passes None, because it must process all
+            heartbeats before a Tick makes it check for timeouts.
     """
 
     def __init__(
@@ -133,11 +134,11 @@ class Shell:
         self.session_writer = session_writer
         self.measures = measures
         self.companions: list[Closing] = []
-        """Closed with the shell, after everything else."""
+        """Resources to close last when the shell stops."""
         self.output: OutputSink | None = None
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
-        """Where the coordinator's memory is stored, to distinguish a full disk from other errors."""
+        """The coordinator's data directory, used to distinguish a full disk from other write errors."""
         self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.tell(DiskFull(is_full)))
         self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.tell)
@@ -152,50 +153,50 @@ class Shell:
         self._stopped = False
         self._ticker: asyncio.TimerHandle | None = None
 
-    # Start and end -----------------------------------------------------------------------------------------------
+    # Lifecycle ---------------------------------------------------------------------------------------------------
 
     async def listen(self, host: str, port: int = 0) -> int:
-        """Open the lane port on `host`, any free one without a number; return its number."""
+        """Listen for peers on this port (0 for any free port), start the tick timer, and return the port number."""
         bound = await self.lanes.listen(host, port)
         self._ticker = self._loop.call_later(TICK_S, self._tick)
         return bound
 
     async def bind_clients(self) -> tuple[str, int]:
-        """Take the client port, so that its number is known; clients are accepted from ServeClients on."""
+        """Bind the client port and return its address. Clients are accepted only after a ServeClients instruction."""
         return await self.clients.bind()
 
     def held_bytes(self) -> int:
-        """Return how many bytes connected peers have not confirmed yet."""
+        """Return the number of bytes that connected peers have not yet acknowledged."""
         return self.lanes.held_bytes()
 
     def tell(self, event: Event) -> None:
-        """Hand an event to the machine in a turn of its own; may be called from any thread."""
-        with contextlib.suppress(RuntimeError):  # the loop has ended
+        """Schedule an event for dispatch on the event loop. Thread-safe."""
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self.dispatch, event)
 
     def stored(self, upto: int) -> None:
-        """Tell the machine that its sessions are on disk up to this portion; may be called from any thread."""
+        """Report that the session store's write batches up to `upto` are durable. Thread-safe."""
         self.tell(Stored(upto))
 
     def store_failed(self, error: BaseException) -> None:
-        """End the shell, as sessions or output cannot be written; may be called from any thread."""
+        """Fail the shell because sessions or output cannot be written. Thread-safe."""
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._fail, error)
 
     def perform(self, instructions: Iterable[Instruction]) -> None:
-        """Carry out instructions that did not come of an event."""
+        """Execute and flush instructions that were produced outside event handling."""
         self._execute(instructions)
         self._flush()
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
-        """Carry out what a call to the machine returns that is no event; if it raises, the machine is finished."""
+        """Execute the instructions from a direct call to the state machine, and fail the shell if the call raises."""
         try:
             self.perform(work())
         except Exception as error:
             self._fail(error)
 
     async def stop(self) -> None:
-        """Write what is waiting, then close every port, lane and file."""
+        """Flush the pending output, then close every port, lane and file."""
         self._flush()
         self._stopped = True
         if self._ticker is not None:
@@ -213,12 +214,13 @@ class Shell:
             companion.close()
         await asyncio.sleep(0)
 
-    # The machine -------------------------------------------------------------------------------------------------
+    # Events and instructions -------------------------------------------------------------------------------------
 
     def dispatch(self, event: Event, decoding_ns: int = 0) -> None:
-        """Hand one event to the machine, carry out its instructions, and have Drained follow.
+        """Pass one event to the state machine, execute its instructions, and schedule a Drained event.
 
-        decoding_ns: how long it took to decode the event.
+        Args:
+            decoding_ns: The time spent decoding the event, for the metrics.
         """
         if self._stopped or self.handler is None:
             return
@@ -235,10 +237,10 @@ class Shell:
         self._drain_soon()
 
     def _dispatch_of_client(self, event: Event) -> None:
-        """Dispatch an event of a client's socket, and a tick that is overdue.
+        """Dispatch a client socket's event, and then a tick if one is overdue.
 
-        While thousands of sockets are readable, uvloop runs no timer for seconds. Without heartbeats the coordinator
-        would take this process for dead.
+        uvloop runs no timers for seconds while thousands of sockets are readable. Without ticks there are no
+        heartbeats, and the coordinator would declare this process dead.
         """
         self.dispatch(event)
         if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self._stopped:
@@ -266,9 +268,9 @@ class Shell:
             self.measures.worked(perf_counter_ns() - began_ns)
 
     def _rest(self) -> None:
-        """Drain again after a pause as long as this turn was, plus the time spent waiting for a core since the last.
+        """Schedule the next Drained after a pause: this turn's duration plus the recent time spent waiting for a core.
 
-        So background work runs at half speed on an idle machine, and gives way to the data path on a busy one.
+        Background work thus runs at half speed on an idle host, and yields to the data path on a busy one.
         """
         self._resting = True
         before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()
@@ -287,10 +289,10 @@ class Shell:
     def _execute(self, instructions: Iterable[Instruction]) -> None:
         waited = len(self._postponed)
         for instruction in instructions:
-            # The answer to a request that has changed the memory comes behind its Persist, so it waits as well.
+            # The reply to a request that changed the state follows its Persist, so it must wait too.
             if self._postponed and (len(self._postponed) > waited or not _needs_no_disk(instruction)):
                 self._postponed.append(instruction)
-            # Nearly all of them are one of three: a pattern takes five times as long.
+            # Fast path for the three most common instructions: `match` is five times slower than isinstance.
             elif isinstance(instruction, Send):
                 self.lanes.send(instruction.peer, encode_message(instruction.message))
             elif isinstance(instruction, SendClient):
@@ -388,6 +390,6 @@ class Shell:
             except Exception as error:
                 self._fail(error)
                 return
-        # Clients first, as they wait: what goes to peers is mostly the confirmation of these notifications.
+        # Flush clients first for lower latency. Peers mostly receive acknowledgements of these notifications.
         self.clients.flush()
         self.lanes.flush()

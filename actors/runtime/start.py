@@ -1,6 +1,6 @@
-"""Starts the coordinator, or a slice of any layer, on the running loop: opens ports, makes the machine, connects it.
+"""Starts the coordinator or a slice on the running loop: opens its ports, creates its state machine, and connects it.
 
-Nothing here needs Ray: the caller gives the supervisor that starts and ends processes.
+This module does not use Ray. The caller supplies the supervisor that starts and stops processes.
 """
 
 from __future__ import annotations
@@ -54,16 +54,16 @@ from cluster.output.errors import OutputError
 from cluster.role import Role, make_machine
 
 MQTT_PORT = 1883
-"""Where MQTT clients connect if the configuration names no port."""
+"""The default MQTT port."""
 SLOTS = 2047
-"""Connection points that there can be."""
+"""Maximum number of connection points."""
 
 
 class Clocked:
-    """Tells the coordinator's machine the time before each event, so that durations are exact to the millisecond.
+    """Sends the coordinator a Tick before each event, so that it measures durations to the millisecond.
 
-    The clock stands still while the disk is full. The machine's instructions wait then, and it would replace healthy
-    slices for not answering them.
+    The clock is frozen while the disk is full. The coordinator's instructions are held back then, and it would
+    otherwise replace healthy slices for not replying.
     """
 
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
@@ -73,11 +73,9 @@ class Clocked:
         self.is_disk_full = False
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Return the machine's instructions for an event, after those for the time."""
+        """Return the instructions for the current time, followed by those for the event."""
         if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
-            self._measures.report(
-                {}, event.now_ms
-            )  # others report to the coordinator; its own are read by the exporter
+            self._measures.report({}, event.now_ms)  # the report is not sent anywhere; the exporter reads the totals
         if isinstance(event, DiskFull):
             self.is_disk_full = event.is_full
             self._machine.process = {**(self._machine.process or {}), "disk_full": int(event.is_full)}
@@ -104,15 +102,18 @@ async def start_coordinator(
     config: Config | None = None,
     more: Callable[[], Iterator[Series]] = lambda: iter(()),
 ) -> tuple[Shell, tuple[str, int]]:
-    """Open the lane port on `host` and start the machine; return the shell, and the address that slices dial.
+    """Start the coordinator's state machine, and return its shell and the address that slices dial.
 
-    port:        0 for any free one. A coordinator that takes over has the port of the first, where slices look for it.
-    incarnation: higher than that of any coordinator before.
-    supervisor:  makes the supervisor, which starts and ends processes for the machine.
-    config:      says where metrics are served, and where the list of endpoints is written; None for no metrics.
-    more:        returns further metrics to serve, the autoscaler's.
-    Raises: OSError if `host` is no address of this machine; ConfigError about the metrics' token; what the machine's
-    first write to disk raises.
+    Args:
+        port: The lane port, or 0 for any free port. A successor reuses its predecessor's port, which slices redial.
+        incarnation: Must be higher than that of any earlier coordinator.
+        supervisor: Creates the supervisor that starts and stops processes.
+        config: Provides the metrics settings and the data directory. None disables metrics.
+        more: Returns additional metrics to serve, such as the autoscaler's.
+
+    Raises:
+        OSError: `host` is not a local address. Errors from the first disk write also propagate.
+        ConfigError: The metrics token is unusable.
     """
     interval_ms = 1000 if config is None else config.metrics.interval_ms
     measures = Measures(COORDINATOR, interval_ms)
@@ -141,7 +142,7 @@ def _export_cluster(
     host: str,
     more: Callable[[], Iterator[Series]],
 ) -> None:
-    """Serve the coordinator's metrics and the list of all endpoints; write that list to the data directory as well."""
+    """Serve the coordinator's metrics and the list of scrape targets, and write that list to the data directory."""
 
     def series() -> Iterator[Series]:
         gauges = machine.gauges() | measures.totals() | {"disk_full": int(clocked.is_disk_full)}
@@ -150,7 +151,7 @@ def _export_cluster(
 
     def targets() -> bytes | None:
         if machine.state is State.RESUMING:
-            return None  # not all slices have connected again: the former list still holds
+            return None  # some slices have not reconnected yet; keep the previous list
         return targets_document(config.name, {COORDINATOR_PEER: exporter.address, **machine.endpoints()})
 
     exporter = Exporter(config.metrics, series, host=host, port=config.metrics.port, targets=targets)
@@ -169,14 +170,21 @@ async def start_role(
     failed: Callable[[BaseException], None],
     client_address: str = "",
 ) -> tuple[Shell, Role, str]:
-    """Start a slice: open its ports, restore what its slot has on disk, and join the cluster.
+    """Start a slice: open its ports, restore its slot's data from disk, and join the cluster.
 
-    host:           where other slices reach this one.
-    client_address: where clients know the slot from an earlier incarnation; "" takes the configuration's port. After
-                    a space that for MQTT clients, if there was one.
-    Returns: the shell, the role, and where clients connect: "" for all but connection points.
-    Raises:  OSError when a port is taken; StoreError when the durable sessions cannot be read, OutputError when the
-             matched output cannot; ConfigError about the metrics' token or the client port's certificate.
+    Args:
+        host: The address at which other slices reach this one.
+        client_address: The previous incarnation's client address, optionally followed by a space and its MQTT address.
+            If empty, the configured ports are used.
+
+    Returns:
+        The shell, the role, and the client address, which is "" except for connection points.
+
+    Raises:
+        OSError: A port is in use.
+        StoreError: The durable sessions cannot be read.
+        OutputError: The matched output cannot be read.
+        ConfigError: The metrics token or the TLS certificate is unusable.
     """
     if peer.layer == CONNECTION_POINT:
         config = fit_to_open_files(config)
@@ -231,16 +239,16 @@ async def start_role(
 
 
 def _named_host(bound: str, lane_host: str) -> str:
-    """Return the host by which clients are sent to a connection point that listens there.
+    """Return the host to advertise to clients for a connection point bound to `bound`.
 
-    If that is everywhere, other machines know it by the address that its lanes have. Where those stay on this machine,
-    no better name is known, and clients take the host by which they came.
+    For a wildcard address, this is the lane host. If the lanes use loopback, the wildcard is advertised, and clients
+    keep the host that they first connected to.
     """
     return lane_host if bound in EVERYWHERE and not is_loopback(lane_host) else bound
 
 
 def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
-    """Return where a connection point listens for clients. known: `host:port` of an earlier incarnation, or ""."""
+    """Return the address to bind for clients. `known` is an earlier incarnation's `host:port`, or ""."""
     configured = config.client_port
     if known:
         host, _, port = known.partition(" ")[0].rpartition(":")
@@ -249,7 +257,7 @@ def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
 
 
 class MqttPort(NamedTuple):
-    """Where a connection point listens for MQTT clients. or_any: on any free port if this one is taken."""
+    """The address to bind for MQTT clients. With `or_any`, any free port is used if this one is in use."""
 
     host: str
     port: int
@@ -257,7 +265,7 @@ class MqttPort(NamedTuple):
 
 
 def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
-    """Return where a connection point listens for MQTT clients; None for nowhere. known: as `start_role` has it."""
+    """Return the address to bind for MQTT clients, or None for no MQTT. `known` is the previous client address."""
     settings, configured = config.mqtt, config.client_port
     if not settings.enabled:
         return None
@@ -270,15 +278,12 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
         return None
     port = MQTT_PORT + slot
     if configured.port and 0 <= port - configured.port < SLOTS:
-        port = 0  # it belongs to the clients of a connection point, which may not be up yet
+        port = 0  # reserved as the client port of a connection point that may not have started yet
     return MqttPort(configured.host, port, or_any=True)
 
 
 def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
-    """Give a slice what writes its files; return what the machine needs to know of what is in them, if it has any.
-
-    Raises: as `start_role`.
-    """
+    """Attach the slice's file writer, if it needs one, and return the event that restores its saved state."""
     if peer.layer == CONNECTION_POINT:
         return _open_sessions(shell, peer.slot, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:
@@ -287,9 +292,9 @@ def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secr
 
 
 def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
-    """Give a connection point its store; return the durable sessions and valid publications in it. Raises StoreError.
+    """Attach a connection point's session store, and return the durable sessions and valid publications in it.
 
-    The store's file is made when there is something to write.
+    The file is created on the first write. Raises StoreError if an existing file cannot be read.
     """
     path = sessions_path(config.directory, slot)
     letters = DeadLetters(dead_letters_path(config.directory, slot), config.durable.dead_letter_bytes)
@@ -307,9 +312,9 @@ def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
 
 
 def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
-    """Give an exit point the writer of its matched output; return how far each publisher is written.
+    """Attach an exit point's output writer, and return the last sequence written for each publisher.
 
-    Raises: OutputError, OSError.
+    Raises OutputError or OSError if the output cannot be opened.
     """
     from actors.storage.output_writer import OutputWriter  # needs pyarrow
     from cluster.output.manifest import Claim

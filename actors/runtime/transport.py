@@ -1,15 +1,15 @@
-"""Lanes over TCP: the handshake, and the frames of `cluster.wire.lane` on a socket.
+"""The TCP protocol of a lane: a handshake, followed by the frames of `cluster.wire.lane`.
 
-On the wire each frame is a little-endian uint32 length and its body. The first four bodies are the handshake, in which
-both ends prove that they know the cluster's secret, without sending it:
+Each frame is a little-endian uint32 length and a body. The first four frames are the handshake, in which both ends
+prove that they know the cluster's secret without sending it:
 
     dialler  -> Call(layer, slot, incarnation, target, nonce)
     listener -> Challenge(incarnation, nonce, proof)      proof: HMAC-SHA256 over both nonces and both identities
-    dialler  -> CallerProof(proof, received)              received: the last lane sequence taken, to resume from
+    dialler  -> CallerProof(proof, received)              received: the last lane sequence received, for resuming
     listener -> LaneReady(received)
 
-Nothing else is read before the proof; a stranger can make us hold one frame of 4 kB for 5 s. Traffic itself is not
-encrypted: lanes belong on a private network or loopback.
+An unauthenticated peer can make the process buffer at most one 4 kB frame for 5 s. The traffic is not encrypted, so
+lanes must run on loopback or a private network.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from cluster.wire.codec import FrameReader, decode
 HANDSHAKE_BYTES = 4096
 HANDSHAKE_S = 5.0
 FRAME_BYTES = 256 << 20
-"""A lane frame is at most a batch and its hits; this only stops nonsense."""
+"""Sanity limit on the frame size. The largest real frame is one batch with its matches."""
 NONCE_BYTES = 32
 
 
 class Identity(NamedTuple):
-    """Who stands at an end of a lane."""
+    """Identifies the process at one end of a lane."""
 
     layer: str
     slot: int
@@ -44,12 +44,12 @@ class Identity(NamedTuple):
 
     @property
     def peer(self) -> Peer:
-        """The slot without the incarnation."""
+        """The layer and slot, without the incarnation."""
         return Peer(self.layer, self.slot)
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True):
-    """Opens the handshake: who calls, whom it wants. A target incarnation of 0 takes any."""
+    """The first handshake message, naming the dialler and its target. Target incarnation 0 accepts any."""
 
     layer: str
     slot: int
@@ -61,7 +61,7 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Challenge(msgspec.Struct, array_like=True, frozen=True):
-    """The listener's proof, and the nonce for the caller's."""
+    """The listener's proof of the secret, and the nonce for the dialler's proof."""
 
     incarnation: int
     nonce: bytes
@@ -69,14 +69,14 @@ class Challenge(msgspec.Struct, array_like=True, frozen=True):
 
 
 class CallerProof(msgspec.Struct, array_like=True, frozen=True):
-    """The caller's proof, and the last lane sequence that it has received."""
+    """The dialler's proof of the secret, and the last lane sequence that it has received."""
 
     proof: bytes
     received: int
 
 
 class LaneReady(msgspec.Struct, array_like=True, frozen=True):
-    """The last lane sequence that the listener has received; lane frames follow."""
+    """The last handshake message, with the last lane sequence that the listener has received."""
 
     received: int
 
@@ -89,24 +89,25 @@ _ready = msgspec.msgpack.Decoder(LaneReady)
 
 
 def proof(secret: bytes, side: str, caller: Identity, listener: Identity, nonces: tuple[bytes, bytes]) -> bytes:
-    """Return the proof, for this handshake alone, that one side knows the secret."""
+    """Return the HMAC that proves one side's knowledge of the secret, valid for this handshake only."""
     text = _encode((side, caller, listener, nonces))
     return hmac.digest(secret, text, hashlib.sha256)
 
 
 def framed(body: bytes) -> bytes:
-    """Return a body with its length in front."""
+    """Prefix a frame body with its length."""
     return len(body).to_bytes(4, "little") + body
 
 
 class LaneProtocol(Pausable, asyncio.Protocol):
-    """One TCP connection of a lane, either end.
+    """Either end of one TCP connection of a lane.
 
-    target:   for a dialler, whom it calls; None for a listener.
-    received: returns the last lane sequence received from a peer; None refuses the peer.
-    up:       called once the handshake is done, with the peer's identity and the last sequence that it has received.
-    frames:   called with the bodies of complete lane frames.
-    down:     called when the connection has ended, with the reason, also when it never was up.
+    Args:
+        target: The peer to dial, or None for the listening end.
+        received: Returns the last lane sequence received from a peer, or None to reject the peer.
+        up: Called after the handshake with the peer's identity and the last sequence that it has received.
+        frames: Called with the bodies of complete lane frames.
+        down: Called with the reason when the connection closes, even if the handshake never completed.
     """
 
     def __init__(
@@ -138,47 +139,47 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._reason = "closed by the peer"
 
     def connection_made(self, transport: Any) -> None:
-        """Begin the handshake: a dialler sends its Call."""
+        """Start the handshake timeout and, on the dialling end, send the Call."""
         self._transport = transport
         self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort, "no handshake in time")
         if self._target is not None:
             transport.write(framed(_encode(Call(*self._own, *self._target, self._nonce))))
 
     def data_received(self, data: bytes) -> None:
-        """Take the next steps of the handshake, and hand on the lane frames that are complete."""
+        """Advance the handshake, and forward the complete lane frames."""
         try:
             bodies = self._reader.feed(data)
             while bodies and not self._open:
                 self._handshake(bodies.pop(0))
-            # A listener's first frames may come in one piece with its LaneReady.
+            # The listener's first lane frames may arrive in the same read as its LaneReady.
             if bodies:
                 self._frames(self, bodies)
         except CodecError as error:
             self.abort(str(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report that the connection has ended."""
+        """Report the closed connection to the `down` callback."""
         if self._deadline is not None:
             self._deadline.cancel()
         self._open = False
         self._down(self, self._reason if exc is None else str(exc))
 
     def abort(self, reason: str) -> None:
-        """Give the connection up."""
+        """Close the connection immediately, discarding buffered data."""
         self._reason = reason
         self._open = False
         if self._transport is not None:
             self._transport.abort()
 
     def close(self) -> None:
-        """Close after what was written has gone out."""
+        """Close the connection once the write buffer is flushed."""
         if self._transport is not None:
             self._transport.close()
 
     def write(self, pieces: list[bytes]) -> None:
-        """Write lane frames as `Lane.poll` gives them."""
+        """Write the frames returned by `Lane.poll`."""
         assert self._transport is not None, "written before the connection"
-        # Joined: many small writes take the system twice as long, and copying is fast.
+        # Copying into one buffer is cheap, and many small writes take twice as long.
         self._transport.write(b"".join(pieces))
 
     def _handshake(self, body: bytes) -> None:

@@ -1,1 +1,11 @@
-"""Helpers of `actors/launch.py`: checks before a start, the local Ray head, and the registry of running clusters."""
+"""Helpers for starting a cluster and for finding the running ones.
+
+obstacles      checks ports, folders and certificates before a start
+local_ray      starts Ray on loopback
+interrupting   lets signals interrupt a blocking call
+ray_output     filters Ray's console output
+progress       reports slow steps
+run_files      the registry of the clusters that run on this machine
+process_table  reads processes and listening sockets from /proc
+services       detects and stops systemd services
+"""

@@ -1,4 +1,4 @@
-"""Lets SIGINT and SIGTERM break off a call that blocks the main thread; an event loop would hear of them after it."""
+"""Lets SIGINT and SIGTERM interrupt a blocking call on the main thread, where asyncio's handlers cannot run."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 _HELD = [False]
-"""Whether a signal has to wait until the call returns."""
+"""Whether signals are currently deferred until the call returns."""
 
 
 class BrokenOff(Exception):
-    """A signal has broken off the call. `pass_on` sends it again, to the handlers that are set outside of the call."""
+    """A signal interrupted the blocking call."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         super().__init__(signal.Signals(number).name)
 
     def pass_on(self) -> None:
-        """Raise the signal anew."""
+        """Raise the signal again, so that the caller's own handlers receive it."""
         signal.raise_signal(self.number)
 
 
 class _Signal(BaseException):
-    """Ends the call, which may itself catch every Exception, but not this."""
+    """Aborts the call. It derives from BaseException, because the call may catch every Exception."""
 
 
 @contextlib.contextmanager
 def held() -> Iterator[None]:
-    """Delay a signal until the call returns, for steps within it that must not be left half done."""
+    """Defer signals within the block until the enclosing `call` returns, to protect steps that must complete."""
     _HELD[0] = True
     try:
         yield
@@ -44,10 +44,10 @@ def held() -> Iterator[None]:
 
 
 def call(work: Callable[[], T]) -> T:
-    """Return what `work` returns. Raises BrokenOff when SIGINT or SIGTERM comes meanwhile, and what `work` raises.
+    """Run `work` and return its result. Raises BrokenOff if SIGINT or SIGTERM arrives meanwhile.
 
-    The handlers of both signals are as before afterwards, whatever `work` has set. On another thread than the main one
-    signals do nothing here.
+    Both signal handlers are restored afterwards, even if `work` replaced them. Off the main thread, this simply calls
+    `work`.
     """
     if threading.current_thread() is not threading.main_thread():
         return work()
@@ -67,11 +67,11 @@ def call(work: Callable[[], T]) -> T:
             result = work()
         finally:
             for number, handler in former.items():
-                with contextlib.suppress(TypeError):  # a handler that was not set from Python cannot be set again
+                with contextlib.suppress(TypeError):  # a handler installed outside Python cannot be restored
                     signal.signal(number, handler)
     except _Signal:
         raise BrokenOff(got[0]) from None
-    except SystemExit as error:  # a handler that `work` has set for SIGTERM ends the process so
+    except SystemExit as error:  # raised by a SIGTERM handler that `work` installed
         raise BrokenOff(signal.SIGTERM) from error
     if got:
         raise BrokenOff(got[0])

@@ -1,13 +1,13 @@
-"""Starts Ray for one cluster on this machine: on loopback only, and without its dashboard process.
+"""Starts a private Ray instance for one cluster, on loopback only and without the dashboard process.
 
-Ray has no options for what follows, so these private names are replaced during `ray.init`. `pyproject.toml` therefore
-caps Ray at the tested version. If a name is missing, the start fails; it never goes on without the replacement.
+Ray has no options for the following, so these private names are patched during `ray.init`, and `pyproject.toml` caps
+Ray at the tested version. If a name is missing, the start fails instead of continuing unpatched.
 
     ENABLE_RAY_CLUSTER     Ray would replace loopback by the machine's address, and listen on all interfaces
     Node.start_api_server  the dashboard process queries the cloud metadata address, even with `include_dashboard=False`
                            and usage statistics turned off
-    Node.__init__          gives access to the node's processes, to check them and to end those of a failed start
-    services.get_node      if the raylet dies while it starts, Ray would wait 30 s for it and ignore signals
+    Node.__init__          gives access to the node's processes, to check them and to kill them after a failed start
+    services.get_node      if the raylet dies during startup, Ray would wait 30 s for it and ignore signals
 """
 
 from __future__ import annotations
@@ -31,38 +31,39 @@ from cluster.loopback import is_loopback
 
 LOOPBACK = "127.0.0.1"
 SETTINGS = {
-    # When 95 % of the machine's memory is in use, by whatever process, Ray would kill workers: slices with clients.
+    # Ray would kill workers, and thus slices with clients, once any process fills 95 % of the machine's memory.
     "RAY_memory_monitor_refresh_ms": "0",
-    # By default Ray kills a worker that is not up within a minute and starts another: on a busy machine without end.
+    # By default Ray restarts a worker that takes over a minute to start, which loops forever on a busy machine.
     "RAY_worker_register_timeout_seconds": "3600",
-    # Ray's node looks for its own object store at once, which is not there yet, and then after this time (1 s).
+    # The raylet's first connection to its object store comes too early, and the default retry delay is 1 s.
     "RAY_raylet_client_connect_timeout_milliseconds": "10",
     "RAY_raylet_client_num_connect_attempts": "3000",
-    # The launcher asks for all the workers that it needs at once; no others are to be started.
+    # The launcher requests all the workers that it needs at once, so prestarted ones would be wasted.
     "RAY_enable_worker_prestart": "0",
     "RAY_prestart_worker_first_driver": "0",
 }
-"""What Ray's processes are to find in their environment, unless it says otherwise; a version ignores what it lacks."""
+"""Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0
-"""How long Ray's node may take to make itself known."""
+"""Timeout for the Ray node to register with the control service."""
 RAYLET = "raylet"
-"""What Ray calls its node's main process."""
+"""The name of a Ray node's main process."""
 
 log = logging.getLogger("kittiwake")
 
 
 class LocalRay:
-    """A Ray that runs as long as this process does."""
+    """A private Ray instance that lives as long as this process."""
 
     def __init__(self, ray: Any) -> None:
         self._ray = ray
         self._nodes: list[Any] = []
 
     def start(self, **options: Any) -> None:
-        """Start Ray and connect to it. options: further ones of `ray.init`.
+        """Start Ray and connect to it, passing `options` to `ray.init`. On any error, all Ray processes are killed.
 
-        Raises: what `ray.init` raises; BrokenOff when a signal comes meanwhile; KittiwakeError if Ray listens beyond
-        loopback. In each case no process of Ray is left.
+        Raises:
+            BrokenOff: A signal arrived during startup.
+            KittiwakeError: Ray listens on an address other than loopback.
         """
         _have_token()
         own = set(listeners([os.getpid()]))
@@ -84,9 +85,9 @@ class LocalRay:
         def create(this: Any, *arguments: Any, **keywords: Any) -> None:
             self._nodes.append(this)
             if threading.current_thread() is threading.main_thread():
-                signal.signal(signal.SIGTERM, on_sigterm)  # Ray has just set a handler that exits at once
+                signal.signal(signal.SIGTERM, on_sigterm)  # undo Ray's handler, which exits immediately
             ray_create(this, *arguments, **keywords)
-            # Ray connects next. A process that is interrupted while it does so crashes when it ends.
+            # Ray connects next. Interrupting that step makes the process crash at exit.
             connecting.enter_context(interrupting.held())
 
         def get_node(address: str, *arguments: Any, **keywords: Any) -> Any:
@@ -108,18 +109,18 @@ class LocalRay:
             address="local",
             include_dashboard=False,
             _node_ip_address=LOOPBACK,
-            # Readings travel over lanes; the object store carries control calls alone.
+            # Readings travel over lanes, so the object store carries only control calls.
             object_store_memory=80 << 20,
             **options,
         )
 
     def _check_loopback(self, own: set[Listener]) -> None:
-        """Raise KittiwakeError if other machines can reach Ray. own: where this process listened before the start."""
+        """Raise KittiwakeError if Ray is reachable from other machines, ignoring the earlier listeners in `own`."""
         found = set(listeners([os.getpid(), *with_descendants(self._pids())]))
         # A child may have inherited a socket of this process.
         addresses = {(one.host, one.port) for one in found} - {(one.host, one.port) for one in own}
         exposed = [f"{host} port {port}" for host, port in sorted(addresses) if not is_loopback(host)]
-        # The node's address is where its workers will listen, and all that can be checked without /proc.
+        # Workers will listen on the node's address. Without /proc, this is the only check possible.
         exposed += [host for node in self._ray.nodes() if not is_loopback(host := node["NodeManagerAddress"])]
         if exposed:
             raise KittiwakeError(
@@ -128,12 +129,12 @@ class LocalRay:
             )
 
     def _pids(self) -> list[int]:
-        # A node that has failed early has no `all_processes`.
+        # A node that failed early has no `all_processes`.
         kinds = [started for node in self._nodes for started in getattr(node, "all_processes", {}).values()]
         return [one.process.pid for started in kinds for one in started]
 
     def _ended(self) -> str | None:
-        """Return how the process of Ray's node has ended; None while it runs."""
+        """Return a description of the raylet's exit, or None while it is running."""
         for node in self._nodes:
             for raylet in getattr(node, "all_processes", {}).get(RAYLET, []):
                 code = raylet.process.poll()
@@ -142,7 +143,7 @@ class LocalRay:
         return None
 
     def _end_processes(self) -> None:
-        """End the processes of a start that has failed."""
+        """Kill the Ray processes after a failed start."""
         with contextlib.suppress(Exception):
             self._ray.shutdown()
         for pid in self._pids():
@@ -150,16 +151,16 @@ class LocalRay:
 
 
 def without_dashboard() -> contextlib.AbstractContextManager[None]:
-    """Keep Ray's head nodes that start within the block from running the process that queries cloud metadata."""
+    """Within the block, start Ray head nodes without the dashboard process, which queries cloud metadata."""
     from ray._private import node
 
     return _replaced(node.Node, "start_api_server", _nothing)
 
 
 def _have_token() -> None:
-    """Make the token that Ray's calls need, if there is none. Ray would do it too, and print a paragraph about it.
+    """Create Ray's authentication token if it is missing. Ray would do so too, but prints a long notice.
 
-    Where the home folder cannot be written to, the token is in the environment of this process and its children.
+    If the home directory is read-only, the token is passed in the environment instead.
     """
     if os.environ.get("RAY_AUTH_MODE") != "token" or {"RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"} & os.environ.keys():
         return
@@ -172,22 +173,25 @@ def _have_token() -> None:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             file.write(token)
     except OSError:
-        if not path.exists():  # else another cluster has just made it
+        if not path.exists():  # otherwise another cluster has just created it
             os.environ["RAY_AUTH_TOKEN"] = token
 
 
 def end_tree(pid: int) -> None:
-    """Kill a process and all that it has started; on Linux, elsewhere itself alone."""
+    """Kill a process and, on Linux, all its descendants."""
     for one in with_descendants([pid]):
         with contextlib.suppress(ProcessLookupError):
             os.kill(one, signal.SIGKILL)
 
 
 def _wait_for_node(address: str, ended: Callable[[], str | None]) -> None:
-    """Return when Ray's node can be found. Raises KittiwakeError if its process has ended.
+    """Wait until the Ray node has registered. Raises KittiwakeError if the raylet exits first.
 
-    Ray would look for the node itself, but waits for a second if the first look comes too early, and for a minute,
-    without hearing signals, if there is no node. ended: returns why the node's process has ended, None while it runs.
+    Ray's own wait sleeps a full second if its first poll is too early, and ignores signals for a minute if the node has
+    died.
+
+    Args:
+        ended: Returns why the raylet exited, or None while it is running.
     """
     deadline = time.monotonic() + NODE_S
     try:
@@ -209,7 +213,7 @@ def _nothing(*args: Any, **options: Any) -> None:
 
 @contextlib.contextmanager
 def _environment(settings: Mapping[str, str]) -> Iterator[None]:
-    """Add the settings that are missing to the environment, within the block."""
+    """Within the block, set those environment variables that are not already set."""
     new = settings.keys() - os.environ.keys()
     os.environ.update({name: settings[name] for name in new})
     try:
@@ -221,7 +225,7 @@ def _environment(settings: Mapping[str, str]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _replaced(module: Any, name: str, value: Any) -> Iterator[None]:
-    """Replace a name of a module or class within the block. Raises KittiwakeError if it has no such name."""
+    """Patch an attribute of a module or class within the block. Raises KittiwakeError if it does not exist."""
     if not hasattr(module, name):
         raise KittiwakeError(f"this version of Ray has no {name}; install one that `kittiwake[broker]` allows")
     former = getattr(module, name)

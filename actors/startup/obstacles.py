@@ -1,7 +1,7 @@
-"""Finds what would keep a cluster from starting on this machine, within milliseconds and before Ray is imported.
+"""Checks that a cluster can start on this machine. The checks take milliseconds and run before Ray is imported.
 
-Processes that a dead cluster has left end within seconds: they are waited for. A port or folder that somebody else uses
-is an error at once, which names the user and the setting that chooses another one.
+Leftover processes of a dead cluster exit within seconds, so the check waits for them. A port or folder in use by
+anything else fails immediately, with an error that names the holder and the setting to change.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 
 DYING_S, ENDING_S = 15.0, 2.0
-"""How long the processes of a killed cluster may take to end: with a run file, and without one."""
+"""How long to wait for a killed cluster's processes to exit, if it left a run file and if it did not."""
 WORKER, RAYLET = "ray::", "raylet"
-"""How the names of Ray's workers begin, and the name of the process that starts them."""
+"""The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3
-"""How long to wait for a port whose holder cannot be found: a process that is ending shows no files any more."""
+"""How long to wait for a port with an unknown holder. An exiting process no longer lists its open files."""
 LOOK_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
-SHOWN = 60  # characters of a process's command
+SHOWN = 60  # characters of a command line shown in errors
 
 
 async def check_start(config: Config) -> None:
-    """Return when nothing known prevents a start. Raises ConfigError or KittiwakeError with what does."""
+    """Wait until the cluster can start, or raise ConfigError or KittiwakeError with the reason why it cannot."""
     _check_ports(config)
     _check_certificate(config)
     _check_payloads(config)
@@ -60,19 +60,19 @@ async def check_start(config: Config) -> None:
 
 
 def check_folder(folder: Path, setting: str) -> None:
-    """Make the folder if need be. Raises KittiwakeError if it cannot be written to. setting: chooses another one."""
+    """Create the folder if needed. If it is not writable, raise KittiwakeError and suggest changing `setting`."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with tempfile.TemporaryFile(dir=folder):
             pass
     except OSError as error:
         raise KittiwakeError(
-            f"{folder}: nothing can be written there ({error.strerror}); {setting} chooses another folder"
+            f"{folder}: the folder is not writable ({error.strerror}); {setting} chooses another folder"
         ) from error
 
 
 def metrics_port_taken(config: Config) -> str | None:
-    """Return who has the port of the coordinator's metrics; None if nobody has, or none is asked for."""
+    """Describe the process that holds the metrics port. Return None if the port is free or not configured."""
     metrics = config.metrics
     if not metrics.enabled or not metrics.port or config.ray.address is not None:
         return None
@@ -80,7 +80,7 @@ def metrics_port_taken(config: Config) -> str | None:
 
 
 def _check_certificate(config: Config) -> None:
-    """Raise ConfigError if clients could not connect by TLS. The files of other machines are not looked at."""
+    """Raise ConfigError if the TLS certificate is unusable or expired. Skipped for an external Ray cluster."""
     files = config.client_port.tls
     if files is None or config.ray.address is not None:
         return
@@ -91,9 +91,9 @@ def _check_certificate(config: Config) -> None:
 
 
 def _check_payloads(config: Config) -> None:
-    """Raise ConfigError if a rule about payloads of MQTT means nothing."""
+    """Raise ConfigError if `mqtt.payloads` is invalid."""
     if config.mqtt.payloads:
-        from cluster.connection_point.mqtt.mqtt_clients import payload_reader  # takes longer to load than all else here
+        from cluster.connection_point.mqtt.mqtt_clients import payload_reader  # slow to import
 
         try:
             payload_reader(config)
@@ -102,7 +102,7 @@ def _check_payloads(config: Config) -> None:
 
 
 def _check_ports(config: Config) -> None:
-    """Raise ConfigError if clients, MQTT clients and metrics are to have the same port."""
+    """Raise ConfigError if the client, MQTT and metrics ports overlap."""
     _check_mqtt_port(config)
     clients, metrics = config.client_port, config.metrics
     slot = metrics.port - clients.port
@@ -122,7 +122,7 @@ def _check_ports(config: Config) -> None:
 
 
 def _check_mqtt_port(config: Config) -> None:
-    """Raise ConfigError if MQTT clients are to have a port of other clients, or of the metrics."""
+    """Raise ConfigError if the MQTT ports overlap the client ports or the metrics port."""
     port, clients, metrics = _mqtt_port(config), config.client_port, config.metrics
     count = config.layers.connection_points
     if port and clients.port and abs(port - clients.port) < count:
@@ -135,12 +135,12 @@ def _check_mqtt_port(config: Config) -> None:
 
 
 def _mqtt_port(config: Config) -> int:
-    """Return the port that the configuration names for MQTT clients; 0 if it names none."""
+    """Return the configured MQTT port, or 0 if none is set or MQTT is disabled."""
     return config.mqtt.port or 0 if config.mqtt.enabled else 0
 
 
 def _in_use(config: Config) -> tuple[str, float] | None:
-    """Return the error if another cluster runs in the data directory, and how long to wait for its end; else None."""
+    """If another cluster holds the data directory, return the error message and how long to wait for its release."""
     try:
         file = os.open(config.directory / LOCK_FILE, os.O_RDWR)
     except FileNotFoundError:
@@ -162,12 +162,12 @@ def _in_use(config: Config) -> tuple[str, float] | None:
             _patience_s(config),
         )
     finally:
-        os.close(file)  # that lets go of it
+        os.close(file)  # releases the lock
     return None
 
 
 def _patience_s(config: Config) -> float:
-    """Return how long the processes of the data directory's last cluster may take to end; 0 if it runs."""
+    """Return how long to wait for the previous cluster's processes to exit, or 0 if that cluster is still running."""
     try:
         return 0.0 if is_process(read_run_file(config)) else DYING_S
     except KittiwakeError:
@@ -175,7 +175,7 @@ def _patience_s(config: Config) -> float:
 
 
 def _taken(config: Config) -> tuple[str, float] | None:
-    """Return the error if a connection point cannot listen, and how long to wait for the port; else None."""
+    """If a connection point's port is unavailable, return the error message and how long to wait for the port."""
     host = config.client_port.host
     slots = range(config.layers.connection_points)
     for first, setting in ((config.client_port.port, "`--port`"), (_mqtt_port(config), "mqtt.port")):
@@ -194,11 +194,11 @@ def _taken(config: Config) -> tuple[str, float] | None:
 
 
 def _is_free(host: str, port: int) -> OSError | None:
-    """Return None if the port is free, else the error of listening there."""
+    """Return None if the port is free, otherwise the error from listening on it."""
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind, protocol) as probe:
-            # Servers bind with this option too: it ignores ended connections that linger at the port.
+            # Match the real server, which also sets this option to ignore connections in TIME_WAIT.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(address)
             probe.listen(1)  # several sockets may bind to a port, only one may listen
@@ -208,12 +208,12 @@ def _is_free(host: str, port: int) -> OSError | None:
 
 
 def _holder_of(port: int) -> int | None:
-    """Return the process that listens at a port of this machine; None if it belongs to another user."""
+    """Return the pid that listens on a local port, or None if it belongs to another user."""
     return next((one.pid for one in listeners(all_pids()) if one.port == port), None)
 
 
 def _named(pid: int | None) -> str:
-    """Return a process as text: `cluster 'lab'` if it belongs to one, or `process 12 (python -m http.server)`."""
+    """Describe a process as `cluster 'lab'` if it belongs to one, otherwise as `process 12 (python -m http.server)`."""
     if pid is None:
         return "a process of another user"
     line = set(_line_of(pid))
@@ -231,7 +231,7 @@ def _command(pid: int) -> str:
 
 
 def _is_left_over(pid: int | None) -> bool:
-    """Tell whether a process is left from a dead cluster: it is a Ray worker, and the Ray that started it is gone."""
+    """Return whether a process is an orphaned Ray worker, left over from a dead cluster."""
     if pid is None or not _command(pid).startswith(WORKER):
         return False
     with contextlib.suppress(OSError):
@@ -240,7 +240,7 @@ def _is_left_over(pid: int | None) -> bool:
 
 
 def _line_of(pid: int) -> Iterator[int]:
-    """Yield a process, its parent, the parent's parent, and so on."""
+    """Yield a pid and the pids of all its ancestors."""
     with contextlib.suppress(OSError):
         while pid:
             yield pid

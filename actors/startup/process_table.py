@@ -1,4 +1,4 @@
-"""What Linux's /proc shows of processes and their listening sockets. Without /proc, nothing is found."""
+"""Reads processes and their listening sockets from /proc. Finds nothing on systems without /proc."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ class Listener(NamedTuple):
 
 
 def all_pids() -> list[int]:
-    """Return the processes of this machine."""
+    """Return the pids of all processes on this machine."""
     return [int(folder.name) for folder in Path("/proc").glob("[0-9]*")]
 
 
 def parent_of(pid: int) -> int:
-    """Return a process's parent. Raises OSError if the process has ended."""
+    """Return the pid of a process's parent. Raises OSError if the process has exited."""
     return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
-    """Return the processes and all that they have started, parents first."""
+    """Return these pids and those of all their descendants, parents first."""
     children: dict[int, list[int]] = {}
     for pid in all_pids():
         with contextlib.suppress(OSError):
@@ -45,7 +45,7 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
 
 
 def listeners(pids: Iterable[int]) -> Iterator[Listener]:
-    """Yield where the processes listen. Those that have ended or belong to another user are skipped."""
+    """Yield the listening sockets of these processes, skipping exited processes and those of other users."""
     addresses = dict(_listening_sockets())
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -56,13 +56,14 @@ def listeners(pids: Iterable[int]) -> Iterator[Listener]:
 
 
 def _listening_sockets() -> Iterator[tuple[str, tuple[str, int]]]:
-    """Yield each socket, as the links in /proc/PID/fd name it, with its host and port."""
+    """Yield each listening socket's link target in /proc/PID/fd, with its host and port."""
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
                 fields = line.split()
                 if fields[3] == _LISTEN:
                     digits, _, port = fields[1].partition(":")
-                    words = struct.iter_unpack(">I", bytes.fromhex(digits))  # printed in the machine's byte order
+                    # the kernel prints words in native byte order
+                    words = struct.iter_unpack(">I", bytes.fromhex(digits))
                     host = ipaddress.ip_address(b"".join(struct.pack("=I", *word) for word in words))
                     yield f"socket:[{fields[9]}]", (str(getattr(host, "ipv4_mapped", None) or host), int(port, 16))

@@ -1,4 +1,4 @@
-"""Reports each step that takes long, in a line, to whoever waits for it."""
+"""Prints a progress message for each step that takes noticeably long."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import threading
 from collections.abc import Callable
 
 PATIENCE_S = 2.0
-"""A step is reported when it has taken so long."""
+"""A step is reported once it has taken this long."""
 
 
 class StepProgress:
-    """Follows the steps of one task. what: the step under way, "" for none.
+    """Tracks the current step of a task, and reports it if it is slow.
 
-    say: called on any thread with a step's text once the step has taken PATIENCE_S; None reports nothing.
+    Args:
+        say: Called from a timer thread with the step's description after PATIENCE_S. None disables reporting.
     """
 
     def __init__(self, say: Callable[[str], None] | None = None) -> None:
@@ -21,19 +22,19 @@ class StepProgress:
         self._timer: threading.Timer | None = None
 
     def step(self, what: str) -> None:
-        """Begin a step, which ends the one before; nothing if it is under way already."""
+        """Finish the current step and start this one, unless it is already the current step."""
         if what == self.what:
             return
         self.done()
         self.what = what
         if self._say is not None:
-            # A thread, as some of it blocks the event loop.
+            # Use a timer thread, because some steps block the event loop.
             self._timer = threading.Timer(PATIENCE_S, self._say, [what])
             self._timer.daemon = True
             self._timer.start()
 
     def done(self) -> None:
-        """End the step under way, if there is one."""
+        """Finish the current step, if any."""
         self.what = ""
         if self._timer is not None:
             self._timer.cancel()

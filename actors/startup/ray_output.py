@@ -1,8 +1,8 @@
-"""Filters what Ray prints in the process that keeps a cluster up.
+"""Filters the output that Ray forwards to the launcher's process.
 
-The log lines of the cluster's processes go to stderr. The paragraph that Ray prints on stdout for each process that
-dies is left out, as the cluster reports deaths itself. Ray has no option for this, so one private function is
-wrapped; without it the output is merely unfiltered.
+Log lines from the cluster's processes go to stderr. Ray's notice for each dead process is dropped, because the cluster
+reports failures itself. Ray has no option for this, so one private function is wrapped. If that function is missing,
+the output is left unfiltered.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ log = logging.getLogger("kittiwake")
 
 @contextlib.contextmanager
 def ray_output(*, tell_deaths: bool) -> Iterator[None]:
-    """Filter within the block; Ray must be imported. tell_deaths: whether log lines about dead processes are shown."""
+    """Filter Ray's output within the block. Log lines about dead processes appear only with `show_deaths`."""
     from ray._private import worker
 
     original: Any = getattr(worker, "print_to_stdstream", None)
-    if original is None:  # this version of Ray has no such function: it is not filtered
+    if original is None:  # this Ray version lacks the function; leave the output unfiltered
         yield
         return
 

@@ -1,8 +1,8 @@
-"""Which clusters run on this machine: the run file of each, and a folder of links to them.
+"""The registry of the clusters that run on this machine.
 
-The run file `run.json` in a data directory (mode 0600, it holds the cluster's secret) tells where the coordinator
-listens and which settings are in force. A link to it in a folder of the user's has commands find a cluster that was
-started with another configuration than theirs. A link whose run file is gone is removed by whoever meets it.
+Each cluster writes `run.json` to its data directory, with the coordinator's address, the active configuration and the
+cluster's secret (hence mode 0600). A symbolic link in a per-user folder lets commands find the cluster without knowing
+its configuration. Dangling links are removed when the folder is scanned.
 """
 
 from __future__ import annotations
@@ -23,32 +23,30 @@ from cluster.errors import ConfigError, KittiwakeError
 log = logging.getLogger("kittiwake")
 RUN_FILE = "run.json"
 CONNECT_S = 0.5
-"""How long a coordinator may take to accept a connection before it is held for gone."""
+"""Connection timeout after which a coordinator is considered dead."""
 
 
 class RunFile(msgspec.Struct):
-    """What other commands need to reach the cluster.
-
-    pid, started: of the process that keeps it up (`kittiwake up`), and when the kernel began it, in its ticks since the
-                  machine started: the number may have gone to another process. None in files of older versions.
-    endpoints:    the URLs of its connection points when it came up.
-    settings:     the configuration in force, as a document.
-    ending:       it is being ended: a further signal would end it at once, with nothing put away.
-    """
+    """The content of `run.json`, which commands need to reach a running cluster."""
 
     name: str
     pid: int
+    """The launcher's process, such as `kittiwake up`."""
     host: str
     port: int
     secret: str
     endpoints: list[str]
+    """The URLs of the connection points at startup."""
     started: int | None = None
+    """The launcher's start time in kernel ticks since boot, to detect pid reuse. None in older files."""
     settings: dict[str, Any] | None = None
+    """The active configuration."""
     ending: bool = False
+    """Whether the cluster is stopping, in which case another signal would skip the clean shutdown."""
 
 
 class Running(NamedTuple):
-    """A cluster that runs on this machine. config: its settings, or the defaults where its run file has none."""
+    """A cluster that runs on this machine. `config` holds the defaults if the run file has no settings."""
 
     run: RunFile
     config: Config
@@ -58,24 +56,24 @@ class Running(NamedTuple):
 
 
 def run_path(config: Config) -> Path:
-    """Return where the run file of a cluster is."""
+    """Return the path of a cluster's run file."""
     return config.directory / RUN_FILE
 
 
 def links() -> Path:
-    """Return the folder with a link to each run file of this user's clusters."""
+    """Return the folder of links to the run files of this user's clusters."""
     state = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
     return Path(state).expanduser() / "kittiwake" / "running"
 
 
 def write_run_file(config: Config, run: RunFile) -> None:
-    """Put the file there, whole or not at all, and a link to it where other commands look."""
+    """Write the run file atomically, and link to it from the per-user folder."""
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = run_path(config).absolute()
     _write(path, msgspec.structs.replace(run, started=started_at(run.pid), settings=msgspec.to_builtins(config)))
     try:
         links().mkdir(mode=0o700, parents=True, exist_ok=True)
-        with contextlib.suppress(FileExistsError):  # the link is from an earlier run
+        with contextlib.suppress(FileExistsError):  # left by an earlier run
             _link_to(path).symlink_to(path)
     except OSError as error:
         log.warning(
@@ -87,7 +85,7 @@ def write_run_file(config: Config, run: RunFile) -> None:
 
 
 def mark_ending(config: Config) -> None:
-    """Have the run file say that the cluster is being ended, if this process has written it."""
+    """Mark the cluster as stopping in its run file, if this process wrote that file."""
     with contextlib.suppress(KittiwakeError, OSError):
         run = read_run_file(config)
         if run.pid == os.getpid():
@@ -95,7 +93,7 @@ def mark_ending(config: Config) -> None:
 
 
 def remove_run_file(config: Config) -> None:
-    """Remove the file if this process has written it; that of another cluster, found by a start that failed, stays."""
+    """Remove the run file if this process wrote it. A failed start must not remove another cluster's file."""
     path = run_path(config).absolute()
     with contextlib.suppress(KittiwakeError):
         if read_run_file(config).pid == os.getpid():
@@ -105,7 +103,7 @@ def remove_run_file(config: Config) -> None:
 
 
 def read_run_file(config: Config) -> RunFile:
-    """Return what the running cluster of this configuration has written. Raises KittiwakeError if there is none."""
+    """Read the run file of the cluster with this configuration. Raises KittiwakeError if it is missing or corrupt."""
     path = run_path(config)
     try:
         return msgspec.json.decode(path.read_bytes(), type=RunFile)
@@ -120,8 +118,8 @@ def read_run_file(config: Config) -> RunFile:
 
 
 def running() -> list[Running]:
-    """Return the clusters that run on this machine, those of this user, by name."""
-    paths = {run_path(load_config(None)).absolute()}  # clusters of older versions make no link
+    """Return this user's running clusters on this machine, sorted by name."""
+    paths = {run_path(load_config(None)).absolute()}  # older versions create no link
     with contextlib.suppress(OSError):
         for link in links().iterdir():
             if link.exists():
@@ -133,7 +131,7 @@ def running() -> list[Running]:
 
 
 def running_at(directory: Path) -> Running | None:
-    """Return the cluster that runs with this data directory, whether or not there is a link to it."""
+    """Return the cluster running in this data directory, even if it has no link, or None."""
     with contextlib.suppress(OSError, msgspec.DecodeError):
         run = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile)
         one = Running(run, _settings_of(run, directory))
@@ -143,10 +141,10 @@ def running_at(directory: Path) -> Running | None:
 
 
 def is_up(cluster: Running) -> bool:
-    """Tell whether a cluster that has left a run file is still there.
+    """Return whether the cluster that wrote a run file is still running.
 
-    It ends with the process that keeps it up, unless it runs on a Ray cluster that was there before: then its
-    coordinator must take a connection.
+    A cluster normally stops with its launcher. On an external Ray cluster it can outlive the launcher, and counts as
+    running if its coordinator accepts a connection.
     """
     if is_process(cluster.run):
         return True
@@ -160,18 +158,18 @@ def is_up(cluster: Running) -> bool:
 
 
 def is_process(run: RunFile) -> bool:
-    """Tell whether the process that wrote a run file still runs; its number may have gone to another process."""
+    """Return whether the process that wrote a run file is still running, allowing for pid reuse."""
     started = started_at(run.pid)
     return started is not None and run.started in (None, started)
 
 
 def started_at(pid: int) -> int | None:
-    """Return when a process began, in the kernel's ticks since the machine started; None if there is none."""
+    """Return a process's start time in kernel ticks since boot, or None if it has exited."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:
         return None
-    state, *fields = stat.rpartition(")")[2].split()  # the process's name, in brackets, may itself hold brackets
+    state, *fields = stat.rpartition(")")[2].split()  # the name in parentheses may itself contain parentheses
     return None if state == "Z" else int(fields[18])
 
 
@@ -184,7 +182,7 @@ def _write(path: Path, run: RunFile) -> None:
 
 
 def _settings_of(run: RunFile, directory: Path) -> Config:
-    """Return the configuration of a cluster; the defaults where it does not say, or is of another version."""
+    """Return the configuration in a run file, or the defaults if it is missing or from an incompatible version."""
     config = load_config(None)
     if run.settings is not None:
         with contextlib.suppress(ConfigError):

@@ -1,4 +1,4 @@
-"""systemd: whether a process is a service of it, and how to have a service stay ended."""
+"""Detects whether a process is a systemd service, and stops that service."""
 
 from __future__ import annotations
 
@@ -7,26 +7,28 @@ from pathlib import Path
 from typing import NamedTuple
 
 STARTS_AGAIN = ("always", "on-success")
-"""Values of a unit's `Restart` with which systemd starts it again after a clean end."""
+"""Values of a unit's `Restart` setting that restart it even after a clean exit."""
 SYSTEMD_S = 30.0
-"""How long systemd may take to answer; it waits for what it ends."""
+"""Timeout for `systemctl`, whose `stop` waits until the service has exited."""
 
 
 class Service(NamedTuple):
-    """A systemd unit. own: of the user's systemd, not the machine's. again: systemd restarts it after a clean end."""
+    """A systemd service."""
 
     unit: str
     own: bool
+    """Whether it is a user service rather than a system service."""
     again: bool
+    """Whether systemd restarts it after a clean exit."""
 
     @property
     def stop(self) -> list[str]:
-        """The command that ends it for good."""
+        """The command that stops the service without a restart."""
         return ["systemctl", *(["--user"] if self.own else []), "stop", self.unit]
 
 
 def service_of(pid: int, processes: Path = Path("/proc")) -> Service | None:
-    """Return the service whose main process this is; None if it is none, or there is no systemd."""
+    """Return the systemd service whose main process has this pid, or None."""
     try:
         groups = (processes / str(pid) / "cgroup").read_text(encoding="utf-8").splitlines()
     except OSError:
@@ -43,12 +45,12 @@ def service_of(pid: int, processes: Path = Path("/proc")) -> Service | None:
         return None
     facts = dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
     if facts.get("MainPID") != str(pid):
-        return None  # a service has started the process, as cron does its jobs; it is none itself
+        return None  # the process is only a child of a service, such as a cron job
     return Service(unit, own, facts.get("Restart") in STARTS_AGAIN)
 
 
 def stay_ended(service: Service) -> bool:
-    """Keep systemd from restarting a service that has just ended; tell whether that worked."""
+    """Stop a service so that systemd does not restart it, and return whether that succeeded."""
     try:
         done = subprocess.run([*service.stop, "--no-ask-password"], capture_output=True, timeout=SYSTEMD_S, check=False)
     except (OSError, subprocess.TimeoutExpired):

@@ -1,1 +1,11 @@
-"""Files and databases in the data directory."""
+"""Files and databases in the data directory.
+
+database       opens SQLite files, and runs transactions
+store          the coordinator's state and its history of operations
+session_store  a connection point's durable sessions, valid publications and dead letters
+output_writer  an exit point's matched output
+recording      the autoscaler's recorded signals
+users_file     reads, writes and watches users.yaml
+full_disk      detects a full disk, and waits for space
+locks          the errors of file systems without locks
+"""

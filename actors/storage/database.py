@@ -1,4 +1,4 @@
-"""Opens the SQLite databases in the data directory: mode 0600, each open in one process at a time."""
+"""Opens the SQLite databases in the data directory, with mode 0600 and an exclusive lock."""
 
 from __future__ import annotations
 
@@ -12,38 +12,39 @@ from pathlib import Path
 from cluster.errors import KittiwakeError, newer_format
 
 HEADER_BYTES = 100
-"""Of an SQLite file."""
+"""Size of an SQLite file's header."""
 NETWORK = {"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre"}
-"""File systems of other machines, which keep the locks."""
+"""Network file systems, whose locks are held by the server."""
 
 
 class StoreError(KittiwakeError):
-    """A file cannot be read or written, or is not what it should be; the text names it."""
+    """A data file is unreadable, unwritable or corrupt. The message names the file."""
 
     code = "store"
 
 
 def open_database(path: Path, file_format: int, script: str, *, timeout_s: float) -> sqlite3.Connection:
-    """Open the file, made if it is not there; others are kept out until it is closed. Raises StoreError.
+    """Open or create a database, and lock it exclusively until it is closed. Raises StoreError.
 
-    file_format: written as the file's user_version; files of a higher one are not read. The caller reads
-                 all lower ones.
-    script:      sets up how it is written, and the tables that are not there.
-    timeout_s:   to wait for another process to let go of it.
+    Args:
+        file_format: Stored as the file's user_version. A higher version is refused; the caller must read all lower
+            ones.
+        script: SQL that sets the pragmas and creates any missing tables.
+        timeout_s: How long to wait for another process to release the file.
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # SQLite would make it readable by others; its journal or log takes the mode of the file.
+        # SQLite would create the file world-readable. Its journal and WAL inherit the file's mode.
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
         path.chmod(0o600)
         if 0 < path.stat().st_size < HEADER_BYTES:
-            raise StoreError(f"{path}: file is torn")  # SQLite would take it for an empty one
-        # Autocommit: only `transaction` begins one. The database may be used from one thread after another.
+            raise StoreError(f"{path}: file is torn")  # SQLite would treat it as an empty database
+        # Autocommit, so only `transaction` starts a transaction. Different threads may use it, one at a time.
         database = sqlite3.connect(path, timeout=timeout_s, isolation_level=None, check_same_thread=False)
     except (OSError, sqlite3.Error) as error:
         raise StoreError(f"{path}: {error}") from error
     try:
-        # Before the log is opened: then SQLite needs no shared memory for it, and locks out other processes.
+        # Set this before the WAL is opened, so that SQLite needs no shared memory and locks out other processes.
         database.execute("PRAGMA locking_mode = EXCLUSIVE")
         (version,) = database.execute("PRAGMA user_version").fetchone()
         if not 0 <= version <= file_format:
@@ -62,13 +63,13 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
 
 
 def _explained(path: Path, error: sqlite3.Error) -> str:
-    """Return the error's text; where the file is locked, who may have the lock."""
+    """Return the error message, with the likely lock holder if the file is locked."""
     text = str(error)
     return f"{text}: another process has it open{lock_left_at(path)}" if "locked" in text else text
 
 
 def lock_left_at(path: Path) -> str:
-    """Return what else may keep a file locked on a network's file system, "" on this machine's own."""
+    """Return a hint about stale locks if the path is on a network file system, otherwise ""."""
     kind = file_system_of(path)
     if kind not in NETWORK:
         return ""
@@ -76,13 +77,13 @@ def lock_left_at(path: Path) -> str:
 
 
 def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
-    """Return the type of the file system that a file is on, such as `ext4`; "" where that is not known."""
+    """Return the type of the file system that holds a path, such as `ext4`, or "" if it is unknown."""
     best, kind = -1, ""
     with contextlib.suppress(OSError):
         for line in mounts.read_text().splitlines():
             _, place, found, *_ = line.split()
             root = Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), place))
-            # Of two file systems mounted at one place the later one counts.
+            # If two file systems share a mount point, the later one hides the earlier.
             if path.resolve().is_relative_to(root) and len(root.parts) >= best:
                 best, kind = len(root.parts), found
     return kind
@@ -90,12 +91,12 @@ def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
 
 @contextlib.contextmanager
 def transaction(database: sqlite3.Connection) -> Iterator[None]:
-    """Commit what the block does as one transaction, on disk at its end; undo it if it raises. Raises sqlite3.Error."""
+    """Run the block in one durable transaction, and roll back if it raises. Raises sqlite3.Error."""
     database.execute("BEGIN IMMEDIATE")
     try:
         yield
         database.execute("COMMIT")
     except BaseException:
-        with contextlib.suppress(sqlite3.Error):  # some errors have rolled back already
+        with contextlib.suppress(sqlite3.Error):  # some errors have already rolled back
             database.execute("ROLLBACK")
         raise

@@ -1,7 +1,7 @@
-"""Recognises a full disk, and reports that a writer waits for space.
+"""Detects a full disk, and reports when a writer is waiting for space.
 
-A process that ended on a full disk would be replaced by one that cannot write either. So writers keep what they have,
-promise nothing, and try again. Any other disk error still ends the process.
+Exiting on a full disk would not help, because the replacement process could not write either. Writers therefore keep
+their data, acknowledge nothing, and retry. Any other disk error still terminates the process.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PROBE_BYTES = 256 << 10
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _MAYBE_NO_SPACE = (sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANTOPEN)
-"""SQLite reports an exceeded quota as the first, and a file system without free inodes as the second."""
+"""Ambiguous SQLite errors: IOERR_WRITE may mean an exceeded quota, and CANTOPEN may mean no free inodes."""
 
 log = logging.getLogger("kittiwake")
 
@@ -28,7 +28,7 @@ def is_disk_full(error: BaseException, directory: Path | None = None) -> bool:
     """Return whether the error, or its cause, is a lack of disk space.
 
     Args:
-        directory: Where the file is. It is probed if the error may have other reasons as well.
+        directory: The file's directory, which is probed with a test write if the error is ambiguous.
     """
     if isinstance(error, OSError):
         return error.errno in _NO_SPACE
@@ -41,7 +41,7 @@ def is_disk_full(error: BaseException, directory: Path | None = None) -> bool:
 
 
 def _probe(directory: Path) -> OSError | None:
-    """Write a temporary file; return the error if there is no space for it."""
+    """Write a temporary file, and return the error if there is no space for it."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
             file.write(bytes(PROBE_BYTES))
@@ -52,11 +52,11 @@ def _probe(directory: Path) -> OSError | None:
 
 
 class DiskWait:
-    """Logs when a writer begins to wait for space, and when it goes on.
+    """Logs when a writer starts waiting for disk space, and when it resumes.
 
     Args:
-        writer: Its name in the log.
-        changed: Called at both moments, with whether the disk is full.
+        writer: The writer's name in the log.
+        changed: Called on each change with whether the disk is full.
     """
 
     def __init__(self, writer: str, changed: Callable[[bool], None] = lambda _: None) -> None:
@@ -65,14 +65,14 @@ class DiskWait:
         self._waits = False
 
     def begin(self, error: BaseException) -> None:
-        """Report a write that has failed for lack of space."""
+        """Report that a write failed for lack of space."""
         if not self._waits:
             self._waits = True
             log.warning("%s waits for disk space: %s", self._writer, error)
             self._changed(True)
 
     def end(self) -> None:
-        """Report a write that has succeeded."""
+        """Report that a write succeeded."""
         if self._waits:
             self._waits = False
             log.warning("%s has disk space again", self._writer)
@@ -80,7 +80,7 @@ class DiskWait:
 
 
 async def wait_for_space(writer: str, directory: Path) -> None:
-    """Return when a small file can be written to the directory."""
+    """Wait until a small file can be written to the directory."""
     wait = DiskWait(writer)
     while (error := _probe(directory)) is not None:
         wait.begin(error)

@@ -1,4 +1,4 @@
-"""Shared knowledge about file locks."""
+"""Detects file systems that do not support file locks."""
 
 import errno
 

@@ -1,11 +1,11 @@
-"""Runs an exit point's writer of matched output: the appends in the machine's turn, everything slow in two threads.
+"""Writes an exit point's matched output. Appends run on the event loop, and slow work runs in two threads.
 
-    sync   when somebody asked for it: one fdatasync for all appends so far, then Stored; what comes meanwhile shares
-           the next one (group commit)
-    seal   every fraction of a second: closes a write-ahead file that is due, seals, merges, removes, adopts
+    sync   on request, one fdatasync covers all appends so far and is followed by a Stored event (group commit)
+    seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
+           adopts the output of removed slots
 
-Where there is no room an append comes to nothing and the machine is told; sealing waits and tries again. Any other
-trouble of the disk ends the process: another incarnation takes over from what is on disk.
+On a full disk, an append fails with a NotStored event, and sealing retries later. Any other disk error terminates the
+process, and the next incarnation recovers from the files.
 """
 
 from __future__ import annotations
@@ -49,19 +49,20 @@ from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import read_marks
 
 STEP_S = 0.2
-"""Between two looks of the sealing thread at what is due."""
+"""Interval at which the sealing thread checks for work."""
 TIDY_S = 5.0
-"""Between two looks at what may be merged or removed, where nothing is sealed."""
+"""Interval between compaction and retention passes while nothing is being sealed."""
 FULL_S = 1.0
-"""Until sealing is tried again where there was no room."""
+"""Delay before sealing is retried on a full disk."""
 
 log = logging.getLogger("kittiwake")
 
 
 def output_places(config: Config) -> tuple[Disk, LocalDisk]:
-    """Return where segments are, and where write-ahead files are: the same for a local path.
+    """Return the storage locations of the segments and of the write-ahead files. For a local path they are the same.
 
-    Raises: OutputError for a place that cannot be opened.
+    Raises:
+        OutputError: The location cannot be opened.
     """
     path = config.output.path
     assert path is not None, "no output is configured"
@@ -75,7 +76,7 @@ def output_places(config: Config) -> tuple[Disk, LocalDisk]:
 
 
 def tidy_settings(config: Config) -> TidySettings:
-    """Return what the configuration says of merging and removing."""
+    """Return the compaction and retention settings from the configuration."""
     output = config.output
     return TidySettings(
         output.compact_below_bytes,
@@ -87,9 +88,10 @@ def tidy_settings(config: Config) -> TidySettings:
 
 
 def join_output(config: Config) -> ExitStack:
-    """Keep readers from sealing the matched output until the returned hold is closed. Raises: OutputError.
+    """Take a shared lock that stops readers from sealing the output, until the returned stack is closed.
 
-    Each exit point has such a hold. This one covers the time between the death of one and the start of the next.
+    Each exit point holds this lock too. The launcher's lock covers the gap between one exit point's death and the start
+    of its replacement. Raises OutputError if the lock cannot be taken.
     """
     try:
         return join(output_places(config)[1])
@@ -101,10 +103,7 @@ def join_output(config: Config) -> ExitStack:
 
 
 def seal_output(config: Config, wait_s: float) -> None:
-    """Seal the rows that exit points have left which were killed, or could not finish in time.
-
-    wait_s: how long to wait for the last exit point to end.
-    """
+    """Seal the rows left by exit points that were killed or timed out, waiting up to `wait_s` for them to exit."""
     done = seal_ended(*output_places(config), wait_s)
     if done.running:
         log.warning("matched output: a process of the cluster still runs, so what is left is not sealed")
@@ -115,8 +114,9 @@ def seal_output(config: Config, wait_s: float) -> None:
 class OutputWriter:
     """Writes the matched output of one exit point.
 
-    tell:   called in any thread with events for the machine.
-    failed: called once, in any thread, with the error that ends the writer.
+    Args:
+        emit: Receives events for the state machine. Called from any thread.
+        failed: Called from any thread with the error that stops the writer.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class OutputWriter:
         tell: Callable[[Event], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Take over the slot's log. Raises: OutputError, OSError."""
+        """Take over the slot's log. Raises OutputError or OSError."""
         self._config = config.output
         self._claim = claim
         self._tell = tell
@@ -137,13 +137,13 @@ class OutputWriter:
         self._holds = join(self._local)
         try:
             owner = self._local.owned(f"{slot_folder(slot)}/owner")
-            if owner is not None:  # None: the former incarnation has not quite ended
+            if owner is not None:  # None while the previous incarnation is still exiting
                 self._holds.enter_context(owner)
             self._writer = SlotWriter(self._disk, self._local, slot, claim, tidy_settings(config))
         except BaseException:
             self._holds.close()
             raise
-        # The first use of pyarrow loads more of it: that is done here, where nobody waits.
+        # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
@@ -168,13 +168,15 @@ class OutputWriter:
             thread.start()
 
     def marks(self) -> OutputMarks:
-        """Return what all slots' logs hold now."""
+        """Return the last sequence written for each publisher, across the logs of all slots."""
         return OutputMarks(read_marks(self._local, self._disk))
 
-    # In the machine's turn ---------------------------------------------------------------------------------------
+    # On the event loop -------------------------------------------------------------------------------------------
 
     def perform(self, instruction: Instruction) -> None:
-        """Carry out an instruction; appends wait for `flush`, or any other one. Raises: what ends the writer."""
+        """Execute an output instruction. Appends are buffered until `flush` or another instruction. Errors are
+        fatal.
+        """
         if isinstance(instruction, AppendOutput):
             self._gathered.append(instruction)
             return
@@ -193,7 +195,7 @@ class OutputWriter:
                 self._wake_seal.set()
 
     def flush(self) -> None:
-        """Write the gathered appends, before any message about them is sent. Raises: the error that ends the writer."""
+        """Write the buffered appends, before any message about them is sent. Exceptions are fatal to the writer."""
         batch, self._gathered = self._gathered, []
         if not batch:
             return
@@ -216,7 +218,7 @@ class OutputWriter:
             self._wake_sync.set()
 
     def close(self) -> None:
-        """Seal what there is, end the threads, let go of the files."""
+        """Seal the remaining rows, stop the threads and release the files."""
         self.flush()
         self._stopping = True
         self._wake_sync.set()
@@ -227,7 +229,7 @@ class OutputWriter:
         self._writer.close()
         self._holds.close()
 
-    # In threads of its own ---------------------------------------------------------------------------------------
+    # On the writer's threads -------------------------------------------------------------------------------------
 
     def _guarded(self, work: Callable[[], None]) -> None:
         try:
@@ -260,7 +262,7 @@ class OutputWriter:
                 full = self._rotate() if due else None
                 if due and full is None:
                     rotated_s = now_s
-                # Without room too: it frees the write-ahead file, and segments may be on another disk.
+                # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
                 sealed = self._writer.seal_all(self._breathe)
                 if full is not None:
                     raise full
@@ -286,7 +288,7 @@ class OutputWriter:
                 return
 
     def _rotate(self) -> OSError | None:
-        """Close the write-ahead file and begin another; return the error where there is no room for it."""
+        """Start a new write-ahead file. Return the error if the disk is full, otherwise None."""
         try:
             self._writer.rotate()
         except OSError as error:
@@ -296,13 +298,13 @@ class OutputWriter:
         return None
 
     def _breathe(self) -> None:
-        """Let the machine's thread run, and close the write-ahead file if that has filled it."""
+        """Yield the GIL to the event loop, and rotate the write-ahead file if it has filled up meanwhile."""
         time.sleep(0)
         if self._writer.open_bytes >= self._config.segment_bytes:
             self._rotate()
 
     def _time_s(self) -> float:
-        """Return the time for the age of rows. A clock that was just set is not believed: removal is for good."""
+        """Return the current time for retention, ignoring recent clock jumps because deletion is irreversible."""
         before_s, self._read_s = self._read_s, time.monotonic()
         return self._clock.read(time.time(), self._read_s - before_s)
 
@@ -329,16 +331,15 @@ class OutputWriter:
         slots, self._adopt = self._adopt, None
         if slots is not None:
             for slot, reason in adopt(self._disk, self._local, self._claim.run, slots).failed.items():
-                log.warning("matched output of slot %d, which nobody plays: %s", slot, reason)
+                log.warning("matched output of slot %d, which has no exit point: %s", slot, reason)
 
 
 def give_memory_back() -> None:
-    """Have the system take back what merging has used.
+    """Return the memory used by compaction to the operating system.
 
-    pyarrow's memory pool and the C library keep it for the next time, each thread its own: an exit point would have
-    twice its memory after an hour, of which it uses nothing between two merges.
+    pyarrow's pool and the C allocator cache it per thread, which would double an exit point's memory within an hour.
     """
     pa.default_memory_pool().release_unused()
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc alone has it
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc only
     if trim is not None:
         trim(0)

@@ -1,12 +1,12 @@
-"""Recorded signals as files: a folder of Parquet files of bounded size in all, and the reading of one or many.
+"""Records the autoscaler's signals in a size-limited folder of Parquet files, and reads them back.
 
-A Parquet file can be read once it has its end, so that the recorder writes many small ones: each is written aside,
-synced, renamed and never touched again, and a process that dies loses `rotate_s` of signals at most. The oldest go when
-all together pass `bytes_max`.
+A Parquet file is readable only once its footer is written, so the recorder writes many small, immutable files, each
+atomically. A crash loses at most `rotate_s` of signals. The oldest files are deleted when the total exceeds
+`bytes_max`.
 
-A recording is in the order of time, and the clock may be set. What comes while it shows a time that is not believed
-(`cluster/clock.py`) is passed over, and a new file begins afterwards: a clock that is ahead for a minute leaves out
-that minute, and not all until real time has caught up.
+Recordings are in time order, but the system clock can jump. Signals with an implausible time (`cluster/clock.py`) are
+skipped, and a new file starts afterwards. A clock that is ahead for a minute thus loses only that minute, not
+everything until real time catches up.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from cluster.clock import SLACK_S, SteadyClock
 ROTATE_S: Final = 300.0
 BYTES_MAX: Final = 256 << 20
 ROWS_MAX: Final = 50_000
-"""Rows that wait in memory at most; with more a file is written early."""
+"""Maximum rows buffered in memory. Reaching it writes a file early."""
 
 BATCH: Final = 10_000
 PREFIX: Final = "signals-"
 
 
 class Recorder:
-    """Writes intervals to a folder, which it makes. Raises: OSError, from `add` and `close`."""
+    """Records signals in a folder, which it creates if needed. `add` and `close` raise OSError."""
 
     def __init__(self, folder: Path | str, *, rotate_s: float = ROTATE_S, bytes_max: int = BYTES_MAX) -> None:
         self.folder = Path(folder)
@@ -46,7 +46,7 @@ class Recorder:
         self._clock: SteadyClock | None = None
 
     def add(self, at_s: float, signals: Signals) -> None:
-        """Take in one interval, or pass it over as the module says. Now and then it writes a file."""
+        """Buffer one interval's signals, unless its time is implausible or repeated, and write a file if one is due."""
         if self._clock is None:
             self._clock = SteadyClock(at_s - signals.interval_s)
         if self._clock.read(at_s, signals.interval_s) != at_s:
@@ -62,7 +62,7 @@ class Recorder:
             self.flush()
 
     def flush(self) -> None:
-        """Write what was gathered to a file of its own."""
+        """Write the buffered rows to a new file."""
         if not self._rows or self._first_s is None:
             return
         name = f"{PREFIX}{int(self._first_s * 1000):015}.parquet"
@@ -74,7 +74,7 @@ class Recorder:
     close = flush
 
     def _make_room(self, newest: str) -> None:
-        """Remove files until the rest is within the bound, first those that a clock that was ahead has dated later."""
+        """Delete files until the total fits `bytes_max`: first those dated in the future, then the oldest."""
         files = sorted(self.folder.glob(f"{PREFIX}*.parquet"), key=lambda path: (path.name <= newest, path.name))
         sizes = {path: path.stat().st_size for path in files}
         total = sum(sizes.values())
@@ -87,7 +87,7 @@ class Recorder:
 
 
 def write(path: Path, rows: Iterable[Row]) -> None:
-    """Write rows as one file, which is there whole or not at all."""
+    """Write the rows to a Parquet file atomically."""
     aside = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         with open(aside, "wb") as file:
@@ -101,7 +101,7 @@ def write(path: Path, rows: Iterable[Row]) -> None:
 
 
 class Recording:
-    """A recording that can be gone through again and again. Raises: RecordingError, here and on the way."""
+    """A re-iterable recording in a Parquet file or folder. Opening and iterating raise RecordingError."""
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path)
@@ -117,9 +117,9 @@ class Recording:
                 raise RecordingError(f"{file} cannot be read: {error}") from error
 
     def __iter__(self) -> Iterator[tuple[float, Signals]]:
-        """Yield (unix seconds, signals) of each interval, in the order of time.
+        """Yield (Unix seconds, signals) for each interval, in time order.
 
-        Where a clock was set back between two files, what the later one has of a time that was there is passed over.
+        If the clock was set back between two files, the overlapping intervals of the later file are skipped.
         """
         last_s = float("-inf")
         for file in self.files:

@@ -1,18 +1,14 @@
-"""What a connection point has on disk: `sessions-SLOT.db` in the data directory, and its dead letters.
+"""A connection point's persistent data: `sessions-SLOT.db` in the data directory, and its dead letters.
 
-The file has its durable sessions, with the state of their rules, and its valid publications; it is made when there is
-the first of either.
+The SQLite file holds durable sessions, the state of their rules, and valid publications. It is created on the first
+write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or power loss. The slot's
+current incarnation locks the file exclusively.
 
-An SQLite file of mode 0600 with a write-ahead log, synced at each commit: what `write` has returned from survives the
-end of the process and of the machine; a portion is there as a whole or not at all. Whichever incarnation plays the slot
-opens the file, and one process at a time: a second one is kept out until the first is gone.
+Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before their write batch, so a crash can
+duplicate a line but never lose one. At its size limit the file is renamed to `.1`, replacing the previous one.
 
-Dead letters are lines of JSON in `dead-letters-SLOT.jsonl`, synced before the portion that they belong to: a crash
-between the two may leave a line twice, and never none. At its limit the file is renamed to `.1`, which replaces the
-one before.
-
-`Writer` writes in a thread of its own: whatever portions wait go into one transaction, so that a disk that is slow to
-sync makes larger transactions and not longer queues. On a full disk it tries the same transaction until it fits.
+`Writer` commits all queued batches in one transaction on its own thread (group commit), so a slow disk leads to larger
+transactions instead of longer queues. On a full disk it retries the same transaction until it fits.
 """
 
 from __future__ import annotations
@@ -58,7 +54,7 @@ from cluster.messages import Store
 FORMAT = 2
 """The file's user_version. Format 1 may lack tables, which opening creates, and trailing fields that have defaults."""
 TOOK_KEPT = 200_000
-"""Publishers whose last sequence is kept; the ones not heard of for longest are forgotten at the next opening."""
+"""Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
 
 _OPEN = """
 PRAGMA journal_mode = WAL;
@@ -96,30 +92,30 @@ log = logging.getLogger("kittiwake")
 
 
 def sessions_path(directory: Path, slot: int) -> Path:
-    """Return where the connection point of this slot keeps its durable sessions and valid publications."""
+    """Return the path of a slot's database of durable sessions and valid publications."""
     return directory / f"sessions-{slot}.db"
 
 
 def dead_letters_path(directory: Path, slot: int) -> Path:
-    """Return where its dead letters go."""
+    """Return the path of a slot's dead-letter file."""
     return directory / f"dead-letters-{slot}.jsonl"
 
 
 def forget_sessions(directory: Path) -> None:
-    """Throw away what every slot has kept; their processes must have ended. Dead letters stay."""
+    """Delete the session databases of all slots, but not the dead letters. The connection points must be stopped."""
     for path in directory.glob("sessions-*.db*"):
         path.unlink(missing_ok=True)
 
 
 class DeadLetters:
-    """An append-only file of lines, opened when the first one comes."""
+    """An append-only file of dead letters, created on the first write."""
 
     def __init__(self, path: Path, limit_bytes: int) -> None:
         self._path = path
         self._limit = limit_bytes
 
     def add(self, lines: list[bytes]) -> None:
-        """Have the lines on disk on return. Raises OSError; then no part of them stays."""
+        """Durably append the lines, all or none. Raises OSError."""
         data = b"".join([line + b"\n" for line in lines])
         with contextlib.suppress(FileNotFoundError):
             size = self._path.stat().st_size
@@ -139,19 +135,19 @@ class DeadLetters:
 
 
 class SessionStore:
-    """An open file, and the dead letters beside it. Its methods may be called from one thread after another."""
+    """An open session database and its dead-letter file. Any thread may use it, but only one at a time."""
 
     def __init__(self, path: Path, dead_letters: DeadLetters) -> None:
-        """Open the file, made if it is not there. Raises StoreError."""
+        """Open or create the database. Raises StoreError."""
         self._path = path
         self._dead_letters = dead_letters
-        self._added: list[bytes] = []  # the dead letters of a write that has failed after them
+        self._added: list[bytes] = []  # dead letters already written for a transaction that then failed
         self._database = open_database(path, FORMAT, _OPEN, timeout_s=5.0)
         try:
             (self._used,) = self._database.execute("SELECT ifnull(max(used), 0) FROM took").fetchone()
             (self._withdrawn,) = self._database.execute("SELECT ifnull(max(used), 0) FROM withdrawals").fetchone()
             self._database.execute("DELETE FROM took WHERE used <= ?", (self._used - TOOK_KEPT,))
-            # Left by a crash while a subscription was being closed, or by a release that does not know the table.
+            # Orphaned by a crash while a subscription was closing, or by an older release without this table.
             self._database.execute(
                 "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
                 "WHERE held.session = fold_records.session AND held.number = fold_records.number)"
@@ -161,7 +157,7 @@ class SessionStore:
             raise StoreError(f"{path}: {error}") from error
 
     def read(self) -> Recovered:
-        """Return all that is there. Raises StoreError."""
+        """Load the whole database. Raises StoreError."""
         database = self._database
         try:
             sessions = {
@@ -206,9 +202,9 @@ class SessionStore:
         return Recovered(list(sessions.values()), took, valid, withdrawals, listening_us)
 
     def write(self, writes: Iterable[Write]) -> None:
-        """Have all of it on disk on return, in one transaction. Raises StoreError; then nothing of it is there.
+        """Durably apply the writes in one transaction, or raise StoreError and apply none.
 
-        Its dead letters may be. They are not added twice if the same writes are tried again.
+        Dead letters may be written even if the transaction fails. Retrying the same writes does not duplicate them.
         """
         writes = list(writes)
         letters = [write.line for write in writes if isinstance(write, DeadLetter)]
@@ -295,15 +291,15 @@ class SessionStore:
                 for table in ("sessions", "marks", "subscriptions", "segments", "fold_records"):
                     execute(f"DELETE FROM {table} WHERE session = ?", (session,))
             case DeadLetter():
-                pass  # written already
+                pass  # already written by `write`
 
     def close(self) -> None:
-        """Let others have the file."""
+        """Close the database and release its lock."""
         self._database.close()
 
 
 def _blob(instance: int) -> bytes:
-    """Return the instance as it is in a row: it has 64 bits without a sign, which SQLite's integers do not."""
+    """Encode a publisher instance as a blob, because SQLite's integers cannot hold unsigned 64-bit values."""
     return instance.to_bytes(8, "little")
 
 
@@ -312,12 +308,14 @@ def _instance(blob: bytes) -> int:
 
 
 class Writer:
-    """Writes portions on a thread of its own. stored: called there with the last portion's number that is on disk.
+    """Commits write batches to a SessionStore on a dedicated thread, which also runs the callbacks.
 
-    opens:  makes the store when the first portion comes, if `store` is None; so there is no file before it is needed.
-    failed: called there, once, with what opening or writing has raised; nothing is written after that.
-    waits:  is notified of a full disk, which is no failure.
-    directory: of the file, to distinguish a full disk from other errors.
+    Args:
+        opens: Creates the store for the first batch if `store` is None, so that no file exists until it is needed.
+        stored: Called with the number of the last durable batch.
+        failed: Called once with the error if opening or writing fails. Nothing is written afterwards.
+        waits: Notified of a full disk, which is not a failure.
+        directory: The file's directory, used to distinguish a full disk from other errors.
     """
 
     def __init__(
@@ -342,11 +340,11 @@ class Writer:
         self._thread.start()
 
     def write(self, portion: Store) -> None:
-        """Write it after all that was given before."""
+        """Queue a write batch behind all earlier ones."""
         self._waiting.put(portion)
 
     def close(self) -> None:
-        """Write what was given, unless the disk is full; end the thread, close the file."""
+        """Write the queued batches unless the disk is full, then stop the thread and close the store."""
         self._closing.set()
         self._waiting.put(None)
         self._thread.join()
@@ -369,7 +367,7 @@ class Writer:
                 return
 
     def _write(self, writes: list[Write]) -> bool:
-        """Write them, waiting for disk space if need be. Returns False if the writer was closed meanwhile."""
+        """Commit the writes, waiting for disk space if needed. Return False if the writer is closed while waiting."""
         while True:
             try:
                 if self._store is None:
@@ -386,7 +384,7 @@ class Writer:
                 return True
 
     def _take(self) -> tuple[list[Store], bool]:
-        """Wait for a portion; return all there are, and whether that was all."""
+        """Block until a batch is queued, then return all queued batches and whether the writer has been closed."""
         portions: list[Store] = []
         one = self._waiting.get()
         while one is not None:

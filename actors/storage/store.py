@@ -1,7 +1,7 @@
-"""The coordinator's memory on disk: `coordinator.db` in the data directory, an SQLite file of mode 0600.
+"""The coordinator's persistent state: `coordinator.db` in the data directory, an SQLite file with mode 0600.
 
-What `write` has returned from survives the end of the process and of the machine; it is there as a whole or not at all.
-The memory is one row that each write replaces. Of the history the newest HISTORY operations are kept.
+Each write is atomic and survives a crash or power loss. The state is a single row that each write replaces. The history
+keeps the last HISTORY scaling operations.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ This file is opened before any other. Raise its number together with that of any
 version refuses the data directory before it changes anything.
 """
 
-# With a write-ahead log, FULL syncs at each commit: what the coordinator has announced survives a power cut.
+# In WAL mode, FULL syncs every commit, so whatever the coordinator has announced survives a power loss.
 _OPEN = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
@@ -35,12 +35,12 @@ CREATE TABLE IF NOT EXISTS lives (number INTEGER PRIMARY KEY, port INTEGER NOT N
 
 
 def store_path(directory: Path) -> Path:
-    """Return where the coordinator of a cluster with this data directory keeps its memory."""
+    """Return the path of the coordinator's database in a data directory."""
     return directory / "coordinator.db"
 
 
 def _remove(path: Path) -> None:
-    """Throw the file away. Raises sqlite3.OperationalError if another process has it open."""
+    """Delete the database and its journals. Raises sqlite3.OperationalError if another process has it open."""
     if path.exists():
         database = sqlite3.connect(path, timeout=1.0, isolation_level=None)
         try:
@@ -48,7 +48,7 @@ def _remove(path: Path) -> None:
         except sqlite3.OperationalError:
             raise
         except sqlite3.DatabaseError:
-            pass  # the file is no database, so no process has it open
+            pass  # not a database, so no process has it open
         finally:
             database.close()
     for old in (f"{path.name}-journal", f"{path.name}-wal", path.name):
@@ -56,10 +56,10 @@ def _remove(path: Path) -> None:
 
 
 class CoordinatorStore:
-    """An open file. One process at a time: others are kept out until `close`."""
+    """The coordinator's open database, locked exclusively until `close`."""
 
     def __init__(self, path: Path, *, fresh: bool = False) -> None:
-        """Open the file, made if it is not there; with `fresh` what it held is thrown away. Raises StoreError."""
+        """Open or create the database, deleting the old one first if `fresh` is set. Raises StoreError."""
         self._path = path
         try:
             if fresh:
@@ -69,7 +69,7 @@ class CoordinatorStore:
         self._database = open_database(path, FORMAT, _OPEN, timeout_s=1.0)
 
     def read(self) -> tuple[CoordinatorMemory | None, list[Operation]]:
-        """Return the memory, None if nothing was written, and the history, oldest first. Raises StoreError."""
+        """Return the saved state (None if there is none) and the operation history, oldest first. Raises StoreError."""
         try:
             row = self._database.execute("SELECT data FROM memory").fetchone()
             entries = self._database.execute("SELECT document FROM history ORDER BY number").fetchall()
@@ -79,7 +79,7 @@ class CoordinatorStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def write(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Replace the memory, and set the document of one number in the history. Raises StoreError; nothing changed."""
+        """Atomically replace the state and save one (number, document) history entry. Raises StoreError."""
         try:
             with transaction(self._database):
                 self._database.execute("INSERT OR REPLACE INTO memory VALUES (0, ?)", (memory,))
@@ -91,30 +91,30 @@ class CoordinatorStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def _execute(self, sql: str, *values: object) -> Any:
-        """Carry out one statement; return its first row, None without one."""
+        """Execute one statement and return its first row, or None."""
         try:
             return self._database.execute(sql, values).fetchone()
         except sqlite3.Error as error:
             raise StoreError(f"{self._path}: {error}") from error
 
     def last_incarnation(self) -> tuple[int, int]:
-        """Return the number of the coordinator's last incarnation, and its port; 0 and 0 before the first."""
+        """Return the number and port of the coordinator's last incarnation, or (0, 0) if there was none."""
         row = self._execute("SELECT number, port FROM lives ORDER BY number DESC LIMIT 1")
         return (0, 0) if row is None else (int(row[0]), int(row[1]))
 
     def begin_incarnation(self, number: int, port: int) -> None:
-        """Record an incarnation of the coordinator and its port, on disk on return. Raises StoreError."""
+        """Durably record a new incarnation of the coordinator and its port. Raises StoreError."""
         self._execute("INSERT INTO lives VALUES (?, ?)", number, port)
 
     def call(self, process: str, actor: str) -> None:
-        """Record, on disk on return, which actor a process is: a spare keeps its own name. Raises StoreError."""
+        """Durably record a slice's actor name, which differs if the slice was a spare. Raises StoreError."""
         self._execute("INSERT OR REPLACE INTO names VALUES (?, ?)", process, actor)
 
     def called(self, process: str) -> str | None:
-        """Return the name of a process's actor, None if it is the process's own name. Raises StoreError."""
+        """Return the actor name recorded for a slice, or None if it has the default name. Raises StoreError."""
         row = self._execute("SELECT actor FROM names WHERE process = ?", process)
         return None if row is None else str(row[0])
 
     def close(self) -> None:
-        """Let others have the file."""
+        """Close the database and release its lock."""
         self._database.close()

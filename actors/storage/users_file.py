@@ -1,13 +1,12 @@
-"""The file with the users, on the machine of `kittiwake up`: read, written, and handed to the coordinator.
+"""Reads and writes the users file on the launcher's machine, and sends its content to the coordinator.
 
-Whoever changes the file, or hands it over, holds a lock on its folder meanwhile. So two commands at the same time lose
-nothing, and the coordinator never gets an older version after a newer one.
+A process locks the file's folder while it edits or sends the file. Concurrent commands therefore lose no changes, and
+the coordinator never receives an older version after a newer one.
 
-`kittiwake up` looks each second at the time stamps of the file and of the files that it names. It also notices when the
-coordinator has another version than it was given, which brings a change to a coordinator that was away when
-`kittiwake user` made it.
+`kittiwake up` polls the timestamps of the file, and of the files that it references, once a second. It also resends the
+file if the coordinator has a different version, for example because it was down when `kittiwake user` made a change.
 
-The last good texts of the named files are stored beside the file, in `.NAME.last-good`.
+The last valid contents of the referenced files are cached next to the users file, in `.NAME.last-good`.
 """
 
 from __future__ import annotations
@@ -31,19 +30,16 @@ from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
 
 LOCK_S = 20.0
-"""How long to wait for others who change the file."""
+"""Timeout for acquiring the lock on the users file."""
 LOOK_S = 1.0
 AGAIN_S = 0.1
-"""Between two attempts to reach a coordinator that starts."""
+"""Interval between attempts to reach a starting coordinator."""
 
 Stamp = tuple[int, int, int] | None
 
 
 class UsersReader:
-    """Reads the users' file, with the last good text in place of a damaged file that it names.
-
-    damage: a message for each such file, as of the last reading.
-    """
+    """Reads the users file. If a referenced file is damaged, its last valid content is used instead."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -52,19 +48,17 @@ class UsersReader:
         self._stamps: dict[Path, Stamp] = {path: None}
         self._is_saved = True
         self.damage: list[str] = []
+        """One message for each damaged file found by the last read."""
 
     @property
     def has_changed(self) -> bool:
-        """Whether the file, or one that it names, has changed since the last reading."""
+        """Whether the users file, or a file that it references, has changed since the last read."""
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.items())
 
     def read(self, text: str | None = None, *, is_strict: bool = False) -> UsersDocument:
-        """Return the users. Raises ConfigError.
-
-        text: to be read in place of the file's own. is_strict: as in NamedFiles.
-        """
+        """Parse the users file, or `text` in its place. Raises ConfigError. `is_strict` is passed to NamedFiles."""
         named = NamedFiles(self._last_good | (self._stored() if self._is_saved else {}), is_strict)
-        # Taken before the reading, so that a change during it is noticed. A new file is simply read once more.
+        # Take the timestamps first, so that a change during the read is detected. A new file is just read again.
         before = {path: stamp_of(path) for path in self._stamps}
         try:
             if text is None:
@@ -77,12 +71,12 @@ class UsersReader:
         return document
 
     def save(self) -> None:
-        """Store the last good texts for other processes. The caller holds the lock."""
+        """Save the last valid contents of the referenced files for other processes. The caller must hold the lock."""
         try:
             if self._last_good != self._stored():
                 write_users(self._copy, msgspec.json.encode(self._last_good).decode())
         except OSError:
-            self._is_saved = False  # a read-only folder: this process has newer texts than the copy
+            self._is_saved = False  # read-only folder: the in-memory contents are newer than the saved copy
         else:
             self._is_saved = True
 
@@ -94,10 +88,7 @@ class UsersReader:
 
 
 class UsersFile:
-    """Keeps the coordinator up to date with the file of a cluster that starts here.
-
-    say: called with a line for people when the file has changed, or cannot be read any more.
-    """
+    """Keeps the coordinator in sync with the users file. `say` receives messages about changes and errors."""
 
     def __init__(self, config: Config, say: Callable[[str], None]) -> None:
         self._port = config.client_port
@@ -112,7 +103,7 @@ class UsersFile:
         self._warnings: list[str] = []
 
     def check(self) -> None:
-        """Raise ConfigError if the cluster must not start: for a mistake in the file, or for want of it."""
+        """Raise ConfigError if the users file is invalid, or is required but missing."""
         if self._path.exists():
             self._reader.read(is_strict=True)
         elif self._must_be_there:
@@ -127,9 +118,11 @@ class UsersFile:
             )
 
     async def begin(self, admin: Admin, patience_s: float) -> None:
-        """Tell a coordinator that has just started who the users are.
+        """Send the users to a coordinator that has just started.
 
-        Raises: ConfigError if the file has got a mistake meanwhile; KittiwakeError if nobody answers for so long.
+        Raises:
+            ConfigError: The file has become invalid since it was checked.
+            KittiwakeError: The coordinator did not respond within `patience_s`.
         """
         deadline = time.monotonic() + patience_s
         while True:
@@ -148,13 +141,13 @@ class UsersFile:
             raise ConfigError(self._failed)
 
     async def keep(self, admin: Admin) -> None:
-        """Hand over each change of the file; never returns."""
+        """Send every change of the file to the coordinator, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
             try:
                 await self._look(admin)
             except (KittiwakeError, OSError):
-                self._is_due = True  # the coordinator is being replaced, or the folder is away
+                self._is_due = True  # the coordinator is being replaced, or the folder is unavailable
 
     async def _look(self, admin: Admin) -> None:
         if not self._version and stamp_of(self._path) is None:
@@ -168,10 +161,10 @@ class UsersFile:
         async with locked(self._path):
             try:
                 document = await asyncio.to_thread(self._reader.read)
-            except Exception as error:  # whatever a file causes, later changes must still be handed over
+            except Exception as error:  # no error in a file may stop later changes from being sent
                 reason = str(error) if isinstance(error, ConfigError) else f"{self._path}: {error!r}"
                 self._is_refused = True
-                self._report(reason, "the users stay as they were: ")
+                self._report(reason, "the users are unchanged: ")
                 state = await admin.users(failed=self._failed)
             else:
                 self._is_refused = False
@@ -180,7 +173,7 @@ class UsersFile:
                 self._report("\n".join(self._reader.damage))
                 state = await admin.users(encode(document), failed=self._failed)
                 if self._version is not None and state["version"] != self._version:
-                    self._say(f"{self._path} has changed, and its users hold from here on")
+                    self._say(f"{self._path} has changed, and its users are now in effect")
         self._version, self._is_due = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:
@@ -190,14 +183,14 @@ class UsersFile:
                 self._say(f"{self._path}: {warning}")
 
     def _report(self, failed: str, prefix: str = "") -> None:
-        """Record what is wrong with the files, "" for nothing, and report it if it is new."""
+        """Record the current error ("" for none), and report it if it is new."""
         if failed and failed != self._failed:
             self._say(prefix + failed)
         self._failed = failed
 
 
 def stamp_of(path: Path) -> Stamp:
-    """Return what changes when the file does; None if it is not there."""
+    """Return a file's modification time, size and inode, or None if it does not exist."""
     try:
         found = path.stat()
     except OSError:
@@ -207,7 +200,7 @@ def stamp_of(path: Path) -> Stamp:
 
 @contextlib.asynccontextmanager
 async def locked(path: Path) -> AsyncIterator[None]:
-    """Keep others from changing the file, or from handing it over. Raises KittiwakeError if they take too long."""
+    """Lock the users file against other processes. Raises KittiwakeError after LOCK_S."""
     folder = os.open(path.resolve().parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
         deadline = time.monotonic() + LOCK_S
@@ -222,14 +215,14 @@ async def locked(path: Path) -> AsyncIterator[None]:
             except OSError as error:
                 if error.errno not in UNSUPPORTED:
                     raise
-                break  # a file system without locks
+                break  # the file system does not support locks
         yield
     finally:
         os.close(folder)
 
 
 def write_users(path: Path, text: str) -> None:
-    """Put the text there, whole or not at all, readable by the file's owner alone."""
+    """Write the file atomically, readable only by its owner."""
     path = path.resolve()
     aside = path.with_name(f".{path.name}.new")
     aside.unlink(missing_ok=True)
@@ -237,7 +230,7 @@ def write_users(path: Path, text: str) -> None:
         with os.fdopen(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             owner = (path if path.exists() else path.parent).stat()
             if owner.st_uid != os.geteuid():
-                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)  # root writes for the broker's own account
+                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)  # keep the owner when run as root
             file.write(text.encode())
             file.flush()
             os.fsync(file.fileno())

@@ -1,6 +1,6 @@
-"""The coordinator in the process that holds the lock (`succession.py`): it is started, serves and ends the cluster.
+"""The active coordinator, which runs in the process that holds the lock (`succession.py`).
 
-A process that stands by imports this module too, so that it has nothing left to load when it takes over.
+The standby also imports this module in advance, so that a takeover has nothing left to load.
 """
 
 from __future__ import annotations
@@ -35,23 +35,24 @@ if TYPE_CHECKING:
     from actors.supervision.autoscaling import Autoscaling
 
 GOODBYE_S = 1.0
-"""How long connection points may take to hear that the cluster stops."""
+"""How long to wait for connection points to acknowledge the shutdown notice."""
 PORT_S = 1.0
-"""How long the lane port of the former incarnation may still be taken."""
+"""How long to wait for the previous incarnation's lane port to become free."""
 SERVING_S = 0.2
-"""Between two looks whether the cluster serves."""
+"""Interval between checks whether the cluster is serving."""
 METRICS_PORT_S = 0.2
-"""The same for the metrics port, for which another one will do."""
+"""How long to wait for the metrics port before falling back to another one."""
 
 
 class ActiveCoordinator:
-    """Runs the coordinator's machine, its supervisor, the spares, the standby and the autoscaler, until `end`.
+    """Runs the coordinator's state machine, the supervisor, the spares, the standby and the autoscaler.
 
-    settings, config: the cluster's settings; the same as JSON, for slices.
-    host:    where to listen; None takes the node's own address.
-    own:     whether Ray was started for this cluster alone.
-    policy:  a scaling policy as JSON, None for no autoscaler.
-    standby: makes what keeps a second process waiting, from a function that is to hear of it; None for no such process.
+    Args:
+        config: `settings` as JSON, to pass to slices.
+        host: The address to listen on, or None for the node's address.
+        own: Whether Ray was started only for this cluster.
+        policy: The scaling policy as JSON, or None for no autoscaler.
+        standby: Creates the Standby, given a callback for the standby's pid. None disables the standby.
     """
 
     def __init__(
@@ -77,11 +78,12 @@ class ActiveCoordinator:
         self._keeping: asyncio.Task[None] | None = None
 
     async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
-        """Open the lane port, have the roles started or find those that run on; return the port's address.
+        """Open the lane port, start the slices or adopt the running ones, and return the port's address.
 
-        fresh:      what an earlier cluster has left in the data directory is thrown away.
-        running_on: the slices run on, and look for the coordinator at the port of the former incarnation.
-        first:      names and actors of processes that were made to become slices.
+        Args:
+            fresh: Discard the state of an earlier cluster.
+            running_on: This is a takeover: the slices are still running and redial the previous coordinator's port.
+            first: Names and actors of the processes that the launcher started for the first slices.
         """
         settings = self._settings
         store = self._open_store(fresh)
@@ -122,7 +124,7 @@ class ActiveCoordinator:
         return address
 
     def _open_store(self, fresh: bool) -> CoordinatorStore:
-        """Open the coordinator's memory. fresh: throw away what it and the other files of the data directory hold."""
+        """Open the coordinator's store. With `fresh`, clear it and delete the session and autoscaler state."""
         directory = self._settings.directory
         store = CoordinatorStore(store_path(directory), fresh=fresh)
         if fresh:
@@ -133,14 +135,14 @@ class ActiveCoordinator:
         return store
 
     def _make_process(self, name: str) -> Any:
-        """Return a new actor that can become a slice; it blocks."""
+        """Create an actor that can become a slice. Blocking."""
         writes_output = self._settings.output.path is not None
         return ray.remote(RoleActor).options(**actor_options(name, self._settings, self._own)).remote(writes_output)
 
     def _make_supervisor(
         self, store: CoordinatorStore, incarnation: int, shell: Shell, address: tuple[str, int]
     ) -> RaySupervisor:
-        """Record that this process is the coordinator, at this address; return the supervisor of its slices."""
+        """Record this process and its address as the active coordinator, and return the supervisor for its slices."""
 
         async def start(actor: Any, peer: Peer, number: int, client_address: str) -> None:
             identity = (peer.layer, peer.slot, number)
@@ -152,7 +154,7 @@ class ActiveCoordinator:
         return self._supervisor
 
     def _make_autoscaling(self) -> Autoscaling | None:
-        """Return the autoscaler, None without a policy: then the process need not load it."""
+        """Create the autoscaler, or return None without importing it if there is no policy."""
         if self._policy is None:
             return None
         from actors.supervision.autoscaling import Autoscaling
@@ -162,22 +164,21 @@ class ActiveCoordinator:
         return Autoscaling(self._machine, policy, self._settings.directory, placeable=self._room, cores=self._cores)
 
     async def _keep(self, standby: Standby) -> None:
-        """Keep a standby, once the cluster serves: until then others need the processor."""
+        """Maintain a standby, starting only once the cluster is serving so as not to slow down its startup."""
         while self._machine.state is not State.SERVING:
             await asyncio.sleep(SERVING_S)
         await standby.run()
 
     def _stands_by(self, pid: int | None) -> None:
-        """Say in the status which process waits to take over, if one does."""
+        """Record the standby's pid in the status document, or remove it if `pid` is None."""
         known = dict(self._machine.process or {})
         known.pop("standby_pid", None)
         self._machine.process = known if pid is None else {**known, "standby_pid": pid}
 
     def _room(self) -> int | None:
-        """Return how many more roles there is room for on the Ray cluster; None with a Ray of our own. It blocks.
+        """Return how many more slices fit on an external Ray cluster, or None for a private Ray. Blocking.
 
-        Spares have their room already. Free CPUs are those of all nodes together: where they are scattered there may be
-        room for fewer.
+        Spares count as available. Free CPUs are summed over all nodes, so fragmentation can make this an overestimate.
         """
         if self._own:
             return None
@@ -186,25 +187,22 @@ class ActiveCoordinator:
         return len(self._spares) + int(free / self._settings.ray.cpus_per_role + 1e-6)
 
     def _cores(self) -> dict[str, float]:
-        """Return by address how many cores the nodes have, as Ray counts them; with a Ray of our own, this machine's.
-
-        It blocks.
-        """
+        """Return the number of cores of each Ray node by address, or of this machine for a private Ray. Blocking."""
         if self._own:
             return {self._host or node_address(): float(available_cores())}
         return cores_of_nodes()
 
     def status(self) -> dict[str, Any]:
-        """Return the machine's status document, and whether processes get on with loading: a number that rises."""
+        """Return the status document, with a `loaded` counter that increases while starting processes make progress."""
         return self._machine.status() | {"loaded": self._supervisor.loaded}
 
     @property
     def failures(self) -> list[str]:
-        """What could not be started, or has died, and why."""
+        """Messages about the slices that failed to start or died."""
         return self._supervisor.failures
 
     async def end(self) -> None:
-        """Let the connection points say goodbye to their clients; then end every process but the coordinator's own."""
+        """Let the connection points send Bye to their clients, then stop all slices and spares."""
         if self._keeping is not None:
             self._keeping.cancel()
             with contextlib.suppress(asyncio.CancelledError):

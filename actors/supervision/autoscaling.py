@@ -1,11 +1,11 @@
-"""Runs the autoscaler beside the coordinator: in its process, on its loop, by its clock. Decides nothing.
+"""Runs the autoscaler on the coordinator's event loop. The decisions are made in the `autoscaler` package.
 
-Each metrics interval it makes signals of what the coordinator knows, records them, and hands them to the controller.
-The sizes that the controller asks for go to the coordinator, as those of `kittiwake scale` do. How that has ended, the
-coordinator's list of operations says.
+In each metrics interval, this module builds signals from the coordinator's state, records them, and passes them to the
+controller. It submits the requested sizes as `kittiwake scale` does, and reads the outcome from the coordinator's list
+of operations.
 
-An autoscaler that raises is replaced by a new one after RETRY_S, which has the same `Memory`; the cluster goes on
-meanwhile. Files are written on one thread of their own, in order, so that no disk holds up the coordinator.
+If the autoscaler raises an exception, it is recreated from its saved state after RETRY_S, and the cluster keeps
+running. Files are written in order on one thread, so that a slow disk cannot block the coordinator.
 """
 
 from __future__ import annotations
@@ -43,18 +43,20 @@ if TYPE_CHECKING:
 RETRY_S = 10.0
 MEMORY = "autoscaler.json"
 SIGNALS = "signals"
-"""Under the data directory: what is remembered, and the recorded signals."""
+"""The folder of recorded signals, in the data directory."""
 SHOWN = 1
 
 log = logging.getLogger("kittiwake")
 
 
 class Autoscaling:
-    """Runs an autoscaler with this policy. machine: the coordinator's. directory: the cluster's data directory.
+    """Runs an autoscaler with the given policy against the coordinator's state machine.
 
-    placeable: returns how many more slices could be placed, None for no limit; it may block, and is asked on a thread.
-    cores:     returns by address how many cores the nodes have, None if not known; as placeable.
-    record:    whether signals are recorded.
+    Args:
+        directory: The cluster's data directory.
+        placeable: Returns how many more slices fit, or None for no limit. Called in a thread, so it may block.
+        cores: Returns each node's core count by address, or None if unknown. Also called in a thread.
+        record: Whether to record the signals.
     """
 
     def __init__(
@@ -91,13 +93,13 @@ class Autoscaling:
         machine.autoscaler = self.answer
 
     def begin(self, shell: Shell) -> None:
-        """Run until the shell ends."""
+        """Start the autoscaler, which runs until the shell stops."""
         self._shell = shell
         shell.companions.append(self)
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def close(self) -> None:
-        """End the autoscaler; the recorded signals are on disk on return."""
+        """Stop the autoscaler and flush the recorded signals to disk."""
         for task in (self._task, self._asking):
             if task is not None:
                 task.cancel()
@@ -107,7 +109,7 @@ class Autoscaling:
             self._files.shutdown(wait=True)
 
     def series(self) -> Iterator[Series]:
-        """Yield its metrics for Prometheus."""
+        """Return the autoscaler's Prometheus metrics."""
         return autoscaler_series(self._decision_metrics.values())
 
     # The loop ----------------------------------------------------------------------------------------------------
@@ -117,12 +119,12 @@ class Autoscaling:
         loop = asyncio.get_running_loop()
         due_s = loop.time()
         while True:
-            due_s = max(due_s + interval_s, loop.time())  # intervals missed during a standstill are left out
+            due_s = max(due_s + interval_s, loop.time())  # skip the intervals missed during a stall
             await asyncio.sleep(due_s - loop.time())
             try:
                 self._tick(time.time())
             except Exception as error:
-                log.error("the autoscaler failed; another one begins in %.0f s", RETRY_S, exc_info=error)
+                log.error("the autoscaler failed; restarting it in %.0f s", RETRY_S, exc_info=error)
                 self._trouble = f"{type(error).__name__}: {error}"
                 await asyncio.sleep(RETRY_S)
                 self._controller = self._new()
@@ -182,12 +184,12 @@ class Autoscaling:
             log.warning(STOP_SWAP_STOPS)
 
     def _follow(self) -> None:
-        """Tell the controller when the operation that it asked for has ended."""
+        """Notify the controller if the scaling operation that it requested has finished."""
         if self._operation is None:
             return
         operation = self._machine.operation(self._operation)
         if operation is None:
-            self._controller.ended("aborted", "the coordinator knows it no more")
+            self._controller.ended("aborted", "the coordinator has no record of it")
         elif operation.state == "running":
             return
         else:
@@ -195,7 +197,7 @@ class Autoscaling:
         self._operation = None
 
     async def _ask_for_room(self) -> None:
-        with contextlib.suppress(Exception):  # Ray may not answer for a moment: the last known room holds
+        with contextlib.suppress(Exception):  # if Ray is briefly unavailable, keep the last known values
             self._room = await asyncio.to_thread(self._placeable)
             self._cores = await asyncio.to_thread(self._count_cores)
 
@@ -225,10 +227,10 @@ class Autoscaling:
             with contextlib.suppress(OSError):
                 self._recorder.close()
 
-    # Operators ---------------------------------------------------------------------------------------------------
+    # Admin requests ----------------------------------------------------------------------------------------------
 
     def answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Do what an operator asks; see `cluster.admin.Admin.autoscaler`. Raises KittiwakeError."""
+        """Handle an admin request; see `cluster.admin.Admin.autoscaler`. Raises KittiwakeError if it is invalid."""
         match arguments:
             case {"action": "explain"}:
                 pass
@@ -251,23 +253,23 @@ class Autoscaling:
 
 
 def forget_autoscaler(directory: Path) -> None:
-    """Throw away what an operator has told the autoscaler of an earlier cluster; recorded signals stay."""
+    """Delete the autoscaler's saved state, such as its mode and pause. Recorded signals are kept."""
     (directory / MEMORY).unlink(missing_ok=True)
 
 
 def read_memory(path: Path) -> Memory:
-    """Return what the file holds; an empty memory if there is none, or none that can be read."""
+    """Load the autoscaler's saved state, or return an empty state if the file is missing or unreadable."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=Memory)
     except FileNotFoundError:
         return Memory()
     except (OSError, msgspec.DecodeError, msgspec.ValidationError) as error:
-        log.warning("%s is unreadable, the autoscaler begins without: %s", path, error)
+        log.warning("%s is unreadable, so the autoscaler starts without saved state: %s", path, error)
         return Memory()
 
 
 def write_memory(path: Path, memory: Memory) -> None:
-    """Put the file there, whole or not at all."""
+    """Save the autoscaler's state atomically. A failure is only logged."""
     temporary = path.with_suffix(".new")
     try:
         temporary.write_bytes(msgspec.json.encode(memory))

@@ -1,11 +1,11 @@
-"""The Ray actor of the coordinator: one process that is it, and, where spares are kept, another one that stands by.
+"""The Ray actor of the coordinator. One instance is active, and a second is on standby if `ray.spares` is above 0.
 
-The launcher makes the first one and has it begin. With `ray.spares` above 0 that one has another made
-(`standby.py`), which loads all it needs and waits for the lock (`succession.py`). When the coordinator dies, the other
-process has the lock within POLL_S and goes on from what is on disk, at the same port; Ray starts the dead one anew, and
-that one waits from then on. Without spares there is nobody but Ray to start it anew, which takes some seconds.
+The launcher creates and starts the first instance, which creates the standby (`standby.py`). The standby preloads its
+modules and waits for the lock (`succession.py`). When the active coordinator dies, the standby acquires the lock within
+POLL_S and resumes from disk on the same port. Ray restarts the dead process, which becomes the new standby. Without a
+standby, recovery waits several seconds for that restart.
 
-This module loads little: a process that has only to wait gives way to the one that has just taken over.
+This module imports little, so that a restarted process leaves the CPU to the one that has just taken over.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ if TYPE_CHECKING:
     from actors.supervision.active_coordinator import ActiveCoordinator
 
 RESUME_S = 1.0
-"""How long to wait after a takeover has failed, before Ray starts the process anew: its port may be free by then."""
+"""Delay before exiting after a failed takeover, so that the port may be free when Ray restarts the process."""
 LOAD_AFTER_S = 1.0
-"""A process that stands by begins to load after this time: the one that has just taken over needs the processor."""
+"""Delay before a standby loads its modules, to leave the CPU to the coordinator that has just taken over."""
 TAKE_S = 2.0
-"""How long a cluster that starts waits for the end of the one that was there before."""
+"""How long a starting cluster waits for the previous cluster to release the lock."""
 
 log = logging.getLogger("kittiwake")
 
 
 def _have_resumed(actor: Any) -> None:
-    """Call the actor's `resume` until it succeeds: a call may be lost while the actor starts. Runs on a thread."""
+    """Call the actor's `resume` until it succeeds, because calls can be lost while it starts. Runs in a thread."""
     while True:
         try:
             actor.resume.remote().future().result(timeout=RESUME_S)
@@ -56,15 +56,16 @@ def _have_resumed(actor: Any) -> None:
 
 
 def _name() -> str:
-    """Return the name of this actor."""
     return ray.get_runtime_context().get_actor_name() or NAMES[0]
 
 
 class CoordinatorActor:
-    """A process of the coordinator. One that Ray starts anew has the same arguments, and goes on from disk.
+    """A coordinator process. After a crash, Ray restarts it with the same arguments and it resumes from disk.
 
-    own: Ray is there for this cluster alone. host: where to listen; None takes the node's own address.
-    policy: a scaling policy as JSON, None for no autoscaler.
+    Args:
+        host: The address to listen on, or None for the node's address.
+        own: Whether Ray was started only for this cluster.
+        policy: The scaling policy as JSON, or None for no autoscaler.
     """
 
     def __init__(self, config: bytes, secret: bytes, host: str | None, own: bool, policy: bytes | None = None) -> None:
@@ -77,23 +78,23 @@ class CoordinatorActor:
         self._useless = False
         self._ended = asyncio.Event()
         if self._succession.node() is not None:
-            # This process is a standby, or Ray has started it anew. Ray's own flag for that is not dependable when
-            # starts follow each other fast.
+            # This process is a standby or a restart. Ray's own restart flag is unreliable after rapid restarts.
             actor = ray.get_runtime_context().current_actor
             threading.Thread(target=_have_resumed, args=(actor,), daemon=True).start()
 
     async def start(self, fresh: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
-        """Open the lane port and have the roles started; return the port's address.
+        """Start the cluster as its first coordinator, and return the lane port's address.
 
-        fresh: what an earlier cluster has left in the data directory is thrown away; else its view and sizes come back.
-        first: names and actors of processes that were made to become slices.
+        Args:
+            fresh: Discard an earlier cluster's state instead of restoring its view and sizes.
+            first: Names and actors of the processes that the launcher started for the first slices.
         """
         if not await self._succession.take(TAKE_S):
             raise KittiwakeError(f"{self._settings.directory}: the coordinator of another cluster runs there")
         return await self._begin(fresh=fresh, running_on=False, first=first)
 
     async def resume(self) -> None:
-        """Wait in the background to take over from an earlier incarnation; further calls change nothing."""
+        """Start waiting in the background to take over from the active coordinator. Idempotent."""
         if self._resuming is None and self._active is None:
             self._resuming = asyncio.get_running_loop().create_task(self._resume())
 
@@ -119,14 +120,14 @@ class CoordinatorActor:
                 return
             await self._begin(fresh=False, running_on=True)
         except Exception as error:
-            log.error("the coordinator cannot go on", exc_info=error)
-            await asyncio.sleep(RESUME_S)  # then Ray lets it try again
+            log.error("the coordinator failed to take over", exc_info=error)
+            await asyncio.sleep(RESUME_S)  # Ray retries by restarting the process
             leave(error)
 
     async def _may_follow(self) -> bool:
-        """Tell whether the lock that this process sees is the one that counts."""
+        """Return whether this process may take over, which depends on whether it shares a node with the lock holder."""
         if self._settings.ray.spares == 0:
-            return True  # there is no other process
+            return True  # there is no standby to compete with
         last = self._succession.node()
         place = where(last or node_id(), node_id(), await asyncio.to_thread(nodes_alive))
         return place is Where.HERE or (place is Where.LOST and _name() == NAMES[0])
@@ -162,33 +163,30 @@ class CoordinatorActor:
         return Standby(other_name(_name()), ray.get_actor, make, ray.kill, told)
 
     async def stands_by(self) -> int:
-        """Return this process's number once it waits to take over; 0 if it is on a node from which it cannot."""
+        """Return this process's pid once it is ready to take over, or 0 if it cannot take over from its node."""
         await self._waits.wait()
         return 0 if self._useless else os.getpid()
 
     async def last(self) -> None:
-        """Return when the cluster has ended. The call fails when the process dies, which tells the caller."""
+        """Block until the cluster stops. Callers detect this process's death by the call failing."""
         await self._ended.wait()
 
     async def status(self) -> dict[str, Any]:
-        """Return the machine's status document. Only of the coordinator that was started."""
+        """Return the status document. Only valid on the active coordinator."""
         assert self._active is not None, "it is not the coordinator"
         return self._active.status()
 
     async def failures(self) -> list[str]:
-        """Return what could not be started, and why."""
+        """Return messages about the slices that failed to start or died."""
         assert self._active is not None, "it is not the coordinator"
         return self._active.failures
 
     async def end(self) -> bool:
-        """End every process of the cluster but this one, if this is the coordinator; tell whether it is.
-
-        A process that stands by gives up waiting.
-        """
+        """Stop the cluster if this is the active coordinator, and return whether it is. A standby stops waiting."""
         if self._resuming is not None and self._active is None:
             self._resuming.cancel()
         elif self._resuming is not None:
-            await self._resuming  # it is just taking over
+            await self._resuming  # a takeover is in progress
         if self._active is not None:
             await self._active.end()
         self._ended.set()

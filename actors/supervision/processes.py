@@ -1,4 +1,4 @@
-"""What the processes of the coordinator and of slices have in common: how Ray runs them, how they begin and end."""
+"""Ray options, process setup and node queries shared by the coordinator and slice actors."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from cluster.config import Config
 log = logging.getLogger("kittiwake")
 
 FAILED_EXIT = 70
-"""The exit status of a process whose machine raised (EX_SOFTWARE)."""
+"""Exit status of a process whose state machine raised an exception (EX_SOFTWARE)."""
 HEAP_BLOCK_BYTES, HEAP_KEPT_BYTES = 4 << 20, 12 << 20
-"""The largest block that comes from the heap, and how much of the heap may stay free: some copies of a frame."""
+"""glibc's mmap and trim thresholds, sized so that a few copies of a large frame stay on the heap."""
 HEAP_READY_MEGABYTES = 6
 """Heap memory that a process allocates at its start, so that the first large frame does not wait for new pages."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
@@ -30,10 +30,11 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 def actor_options(
     name: str, config: Config, own: bool, *, max_restarts: int = 0, near: str | None = None
 ) -> dict[str, Any]:
-    """Return how Ray is to run an actor of the cluster.
+    """Return the Ray options for one of the cluster's actors.
 
-    own:  Ray is there for this cluster alone.
-    near: the node where it is to be, as long as that is up; None leaves it to the configuration.
+    Args:
+        own: Whether Ray was started only for this cluster.
+        near: The preferred node, used while it is alive. None uses the configured placement.
     """
     strategy: Any = "SPREAD" if config.ray.placement == "spread" else "DEFAULT"
     if near is not None:
@@ -43,7 +44,7 @@ def actor_options(
     return {
         "name": name,
         "lifetime": "detached",
-        # With a Ray of its own the cluster reserves no cores: their number would only limit its growth.
+        # On a private Ray, reserve no CPUs: the core count would only limit scaling.
         "num_cpus": 0 if own else config.ray.cpus_per_role,
         "max_restarts": max_restarts,
         "max_task_retries": 0,
@@ -53,19 +54,19 @@ def actor_options(
 
 
 def prepare_process() -> None:
-    """Set up the log, give the process normal priority, and have memory collected and returned seldom."""
+    """Configure logging, restore normal priority, and tune the allocator and garbage collector for low latency."""
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(levelname)s %(name)s: %(message)s")
     _take_normal_priority()
     _keep_heap()
-    # Nothing on the data path makes reference cycles; a collection only costs delay.
+    # The data path creates no reference cycles, so garbage collection only adds latency.
     gc.collect()
     gc.freeze()
-    # The youngest objects are few enough to be looked through in some milliseconds, while thousands of clients log in.
+    # Keep young collections small enough to take a few milliseconds, even while thousands of clients log in.
     gc.set_threshold(20_000, 100, 20)
 
 
 def _keep_heap() -> None:
-    """Have glibc keep the memory of large frames. To get 1 MB from the system anew takes up to 3 ms for each copy."""
+    """Make glibc reuse the memory of large frames. Getting 1 MB of new pages from the kernel takes up to 3 ms."""
     if platform.libc_ver()[0] == "glibc":
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES)
@@ -75,14 +76,14 @@ def _keep_heap() -> None:
 
 
 def _take_normal_priority() -> None:
-    """Undo nice 15, at which Ray starts workers: a slice that gets no processor is taken for dead."""
+    """Undo Ray's default of nice 15 for workers, because a slice starved of CPU would be declared dead."""
     nice = os.getpriority(os.PRIO_PROCESS, 0)
     if nice <= 0:
         return
-    tasks = Path("/proc/self/task")  # Linux keeps it for each thread, others for the process
+    tasks = Path("/proc/self/task")  # niceness is per thread on Linux, and per process elsewhere
     try:
         for thread in [int(one.name) for one in tasks.iterdir()] if tasks.exists() else [0]:
-            with contextlib.suppress(ProcessLookupError):  # it has ended
+            with contextlib.suppress(ProcessLookupError):  # the thread has exited
                 os.setpriority(os.PRIO_PROCESS, thread, 0)
     except PermissionError:
         log.warning(
@@ -93,27 +94,27 @@ def _take_normal_priority() -> None:
 
 
 def leave(error: BaseException) -> None:
-    """End the process at once; the shell has logged the error."""
+    """Exit the process immediately. The shell has already logged the error."""
     del error
     sys.stderr.flush()
     os._exit(FAILED_EXIT)
 
 
 def node_address() -> str:
-    """Return this node's address."""
+    """Return this node's IP address."""
     util: Any = ray.util  # its functions are untyped
     address: str = util.get_node_ip_address()
     return address
 
 
 def node_id() -> str:
-    """Return Ray's name of this node."""
+    """Return Ray's id of this node."""
     identity: str = ray.get_runtime_context().get_node_id()
     return identity
 
 
 def cores_of_nodes() -> dict[str, float]:
-    """Return by address how many cores the nodes that are up have, as Ray counts them; it blocks."""
+    """Return the CPU count that Ray reports for each live node, by address. Blocking."""
     cores: dict[str, float] = {}
     for node in _nodes_up():
         address = node["NodeManagerAddress"]
@@ -122,7 +123,7 @@ def cores_of_nodes() -> dict[str, float]:
 
 
 def nodes_alive() -> set[str]:
-    """Return Ray's names of the nodes that are up; it blocks."""
+    """Return the ids of the live Ray nodes. Blocking."""
     return {node["NodeID"] for node in _nodes_up()}
 
 

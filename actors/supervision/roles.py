@@ -1,11 +1,11 @@
-"""The Ray actor of a slice: one process, a shell around its machine. Control calls only; data takes the lanes.
+"""The Ray actor of a slice: one process that runs one state machine. Ray carries only control calls; data uses lanes.
 
-The coordinator's process makes them. `start` opens the ports and joins the cluster; `stop` closes them. A machine that
-raises ends its process at once, so that nothing half done answers; the coordinator notices the lane that is gone.
+If the state machine raises an exception, the process exits immediately, so that it never replies from an inconsistent
+state. The coordinator detects the closed lane.
 
-A process that waits to become a slice loads what any layer needs, on another thread and in portions: it can become a
-slice before that is done, and then loads no more than its layer needs. This module itself imports little, as the
-processes that make these actors import it as well.
+A spare preloads the modules of all layers, step by step in a thread. It can become a slice before it has finished, and
+then loads only what its layer needs. This module imports little, because the processes that create these actors import
+it too.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 def _load_shell() -> None:
     importlib.import_module("actors.runtime.start")
-    importlib.import_module("numpy.ma")  # np.unique loads it with its first call: 20 to 50 ms of a first turn
+    importlib.import_module("numpy.ma")  # np.unique would import it on first use, stalling for 20 to 50 ms
 
 
 def _load_matcher() -> None:
@@ -40,10 +40,10 @@ def _load_output() -> None:
 
 
 class RoleActor:
-    """The process of a slice of any layer. writes: exit points write an output."""
+    """The process of a slice of any layer. `writes` is true if the matched output is enabled."""
 
     def __init__(self, writes: bool = False) -> None:
-        self._layer: str | None = None  # until `start`
+        self._layer: str | None = None  # set by `start`
         self._shell: Shell | None = None
         self._stopped = asyncio.Event()
         self._loading = asyncio.Lock()
@@ -62,11 +62,11 @@ class RoleActor:
         host: str | None,
         client_address: str,
     ) -> None:
-        """Open the ports and join."""
+        """Become a slice: open the ports and join the cluster."""
         assert self._layer is None, f"it is a slice already, of layer {self._layer}"
         self._layer = layer
         settings = config_from(msgspec.json.decode(config))
-        await self._load()  # compiled code is loaded before anybody waits for it
+        await self._load()  # load compiled code before joining, so that no peer waits for it
         prepare_process()
         from actors.runtime.start import start_role
 
@@ -82,34 +82,34 @@ class RoleActor:
         )
 
     async def free(self) -> bool:
-        """Tell whether the process has not become a slice yet."""
+        """Return whether this process is still a spare."""
         return self._layer is None
 
     async def begin(self) -> None:
-        """Load what a slice of any layer needs and no more, as it is about to become one."""
+        """Preload only the modules common to all layers, for a process that is about to become a slice."""
         await asyncio.to_thread(_load_shell)
 
     async def warm(self) -> None:
-        """Load all that any layer needs; a second call changes nothing."""
+        """Preload the modules of all layers. Idempotent."""
         await self._load()
 
     async def _load(self) -> None:
-        """Load what the slice's layer needs; while it is none, what any may need."""
+        """Load the modules of this slice's layer, or of all layers while it is a spare."""
         await self.begin()
         for layer, portion in self._portions:
             if self._layer in (None, layer):
                 async with self._loading:
-                    if self._layer in (None, layer):  # still
+                    if self._layer in (None, layer):  # `start` may have run while waiting for the lock
                         await asyncio.to_thread(portion)
         if self._layer is None:
             prepare_process()
 
     async def used_s(self) -> float:
-        """Return how much processor time the process has had so far."""
+        """Return the CPU time that this process has used, in seconds."""
         return time.process_time()
 
     async def last(self) -> None:
-        """Return when the slice has been stopped. The call fails when the process dies, which tells the caller."""
+        """Block until the slice is stopped. Callers detect this process's death by the call failing."""
         await self._stopped.wait()
 
     async def stop(self) -> None:

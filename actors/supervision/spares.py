@@ -1,14 +1,12 @@
-"""Processes that wait to become a slice: started and warm, so that one that dies is soon replaced.
+"""A pool of preloaded processes (spares), so that a failed slice is replaced quickly.
 
-A spare has loaded all that any layer needs, the compiled matching code as well; what is left is to open its ports and
-to join. As many are kept as the configuration says. One that was taken is replaced when the recovery or change that
-took it is over, as both need the processor. Where no spare is warm, one that is still loading is taken: it is ready
-sooner than a new process.
+A warm spare has loaded the modules of all layers and the compiled matching code, and only has to open its ports and
+join. If no spare is warm, one that is still loading is used, since it is ready sooner than a new process. The pool is
+refilled after the recovery or scaling operation finishes, so as not to compete with it for CPU.
 
-When a cluster starts, the launcher makes a process for each slice, at the same time as the coordinator's. Those are
-taken first.
+At startup, the launcher creates one process per slice in parallel with the coordinator. These are used first.
 
-Spares outlive the coordinator's process. Its next incarnation takes over those that say that they are free.
+Spares outlive the coordinator's process, and its next incarnation adopts those that are still free.
 """
 
 from __future__ import annotations
@@ -20,13 +18,13 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 REFILL_S = 0.5
-"""Between two looks whether the recovery or change that took a spare is over. With a spare a slice starts in 0.2 s."""
+"""Interval between checks whether the recovery or scaling operation that used a spare has finished."""
 CALM_S = 30.0
-"""A spare that was taken is replaced after this time, though the recovery or change goes on."""
+"""Maximum delay before refilling the pool, even if the recovery or scaling operation is still running."""
 RETRY_S = 30.0
-"""How long to wait when a spare could not be started."""
+"""Delay before retrying after a spare fails to start."""
 AT_ONCE = 2
-"""How many are started at the same time: each takes a processor for a second."""
+"""Maximum number of spares starting at once. Each needs about one second of CPU time."""
 PREFIX = "spare-"
 
 log = logging.getLogger("kittiwake")
@@ -39,11 +37,14 @@ class _Spare:
 
 
 class Spares:
-    """Keeps spares and hands them out. count: how many to keep. incarnation: the coordinator's, for the names.
+    """Maintains a pool of `count` spares.
 
-    make: returns a new actor of this name. kill: ends one. Both block.
-    calm: tells whether the cluster has the sizes asked for, and neither a change nor a recovery is under way.
-    first: names and actors of processes that were made for the slices that the cluster begins with.
+    Args:
+        incarnation: The coordinator's incarnation, used in the actor names.
+        make: Creates an actor with the given name. Blocking.
+        kill: Kills an actor. Blocking.
+        calm: Returns whether the cluster has its requested sizes and is neither scaling nor recovering.
+        first: Names and actors of the processes that the launcher started for the first slices.
     """
 
     def __init__(
@@ -62,8 +63,8 @@ class Spares:
         self._calm = calm
         self._first = list(first)
         self._next = 1
-        self._spares: dict[str, _Spare] = {}  # the oldest first
-        self._expected = 0  # spares that are being made, or asked whether they are free
+        self._spares: dict[str, _Spare] = {}  # oldest first
+        self._expected = 0  # spares that are being created or adopted
         self._tasks: set[asyncio.Task[None]] = set()
         self._timers: set[asyncio.TimerHandle] = set()
         self._closed = False
@@ -72,9 +73,9 @@ class Spares:
         return len(self._spares)
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
-        """Start the spares. found: names and actors of spares that an earlier coordinator has left.
+        """Fill the pool, adopting unused initial processes and the previous coordinator's spares in `found`.
 
-        Of these, and of the processes made for the first slices, those that are not needed are ended.
+        Surplus processes are killed.
         """
         found = [*self._first, *found]
         self._first.clear()
@@ -87,7 +88,7 @@ class Spares:
         self._fill()
 
     def take(self) -> tuple[str, Any] | None:
-        """Return a spare's name and actor, a warm one if there is one; None if there is none at all."""
+        """Remove a spare from the pool, preferably a warm one, and return its name and actor. None if it is empty."""
         if self._first:
             return self._first.pop(0)
         name = next((name for name, spare in self._spares.items() if spare.warm), next(iter(self._spares), None))
@@ -97,7 +98,7 @@ class Spares:
         return name, self._spares.pop(name).actor
 
     async def close(self) -> None:
-        """End them all."""
+        """Kill all spares and stop refilling the pool."""
         self._closed = True
         for timer in self._timers:
             timer.cancel()
@@ -110,12 +111,12 @@ class Spares:
         self._spares.clear()
 
     async def _end(self, actor: Any) -> None:
-        with contextlib.suppress(Exception):  # it may be dead
+        with contextlib.suppress(Exception):  # it may already be dead
             await asyncio.to_thread(self._kill, actor)
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)  # the loop itself holds tasks weakly
+        self._tasks.add(task)  # the event loop holds only weak references to tasks
         task.add_done_callback(self._tasks.discard)
 
     def _fill_when_calm(self, latest: float) -> None:
@@ -137,7 +138,7 @@ class Spares:
             self._timers.add(timer)
 
     def _fill(self) -> None:
-        """Begin to start those that are missing, as many as may start at the same time."""
+        """Start the missing spares, at most AT_ONCE at a time."""
         starting = self._expected + sum(not spare.warm for spare in self._spares.values())
         missing = self._count - self._expected - len(self._spares)
         for _ in range(0 if self._closed else min(missing, AT_ONCE - starting)):
@@ -167,11 +168,11 @@ class Spares:
         if free:
             await self._keep(name, actor)
         else:
-            await self._end(actor)  # it is dead, or a slice that the view does not have
+            await self._end(actor)  # dead, or a slice that is not in the view
             self._fill()
 
     async def _keep(self, name: str, actor: Any) -> None:
-        """Offer a spare until it is taken, or dies."""
+        """Keep a spare in the pool until it is taken or dies."""
         spare = self._spares[name] = _Spare(actor)
         try:
             await call(actor.warm)
@@ -181,7 +182,7 @@ class Spares:
         except Exception as error:
             if self._spares.pop(name, None) is not None:
                 self._failed(error, RETRY_S if not spare.warm else REFILL_S)
-                # It may be alive: Ray raises the same error for an actor that it cannot reach for a moment.
+                # Kill it to be sure: Ray raises the same error for an actor that is only briefly unreachable.
                 await self._end(actor)
 
     def _failed(self, error: Exception, again_s: float = RETRY_S) -> None:
@@ -190,5 +191,5 @@ class Spares:
 
 
 async def call(method: Any) -> Any:
-    """Call an actor's method; return what it returns."""
+    """Call a Ray actor's method and return its result."""
     return await method.remote()

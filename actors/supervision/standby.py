@@ -1,8 +1,7 @@
-"""Keeps another process of the coordinator at hand: loaded, and waiting for the lock (`succession.py`).
+"""Keeps a standby coordinator process running, preloaded and waiting for the lock (`succession.py`).
 
-Both are detached actors of the same class with the same arguments, which Ray starts anew when they die; the names are
-all that tells them apart. Which of them is the coordinator is decided by the lock alone, and changes each time that one
-dies: what Ray starts in its place waits for the other.
+Both coordinators are detached actors that differ only in name, and Ray restarts either if it dies. The lock alone
+decides which is active, so they swap roles each time the active one dies.
 """
 
 from __future__ import annotations
@@ -17,23 +16,26 @@ from actors.supervision.spares import call
 from cluster.messages import COORDINATOR
 
 NAMES = (COORDINATOR, f"{COORDINATOR}-2")
-"""The names of the two actors. The launcher makes the first one."""
+"""The names of the two coordinator actors. The launcher creates the first."""
 PAUSE_S = 1.0
-"""How long to wait before a standby is looked for: a coordinator that has just taken over, and slices, come first."""
+"""Delay before finding or creating a standby, to leave the CPU to a new coordinator and its slices."""
 
 log = logging.getLogger("kittiwake")
 
 
 def other_name(name: str) -> str:
-    """Return the name of the other one."""
+    """Return the name of the other coordinator actor."""
     return NAMES[1 - NAMES.index(name)]
 
 
 class Standby:
-    """Keeps the other process waiting, as long as `run` runs.
+    """Maintains the standby coordinator while `run` is running. The `find`, `make` and `kill` callbacks block.
 
-    find: returns the actor of this name, or raises; make: returns a new one; kill: ends one for good. All block.
-    told: called with the process number of the one that waits, and with None when none does.
+    Args:
+        find: Returns the actor with the given name, or raises ValueError.
+        make: Creates an actor with the given name.
+        kill: Kills an actor permanently.
+        on_change: Called with the standby's pid when it is ready, and with None when it is gone.
     """
 
     def __init__(
@@ -51,20 +53,20 @@ class Standby:
         self._told = told
 
     async def run(self) -> None:
-        """Make the other process if there is none, and replace one that could not take over; never returns."""
+        """Create the standby if it is missing, and replace one that cannot take over. Runs until cancelled."""
         while True:
             await asyncio.sleep(PAUSE_S)
             try:
                 await self._one()
             except Exception as error:
-                # Ray starts the process anew, or the next round makes one.
+                # Either Ray restarts the process, or the next iteration creates a new one.
                 log.debug("no coordinator stands by: %s", error)
 
     async def _one(self) -> None:
-        """Find or make the other process; return or raise when it waits no longer."""
+        """Find or create the standby, and block until it is no longer on standby."""
         try:
             actor = await asyncio.to_thread(self._find, self._name)
-        except ValueError:  # Ray knows no such actor, or has given it up
+        except ValueError:  # the actor does not exist, or Ray no longer restarts it
             actor = await asyncio.to_thread(self._make, self._name)
         pid = await call(actor.stands_by)
         if not pid:

@@ -1,15 +1,13 @@
-"""Which process is the coordinator: never two of them, and another one at once when it dies.
+"""Leader election for the coordinator: at most one is active, and the standby takes over as soon as it dies.
 
-    coordinator.lock    held (flock) by the process that is the coordinator, for as long as it lives. The kernel lets go
-                        of it when that process ends, however it ends, and not before: one that is stopped by a signal
-                        keeps it, so nobody takes over, and traffic does not notice. Whoever waits looks every POLL_S.
-    coordinator.alive   names the run of the cluster that goes on here, and the node of its coordinator; it is removed
-                        when the cluster is stopped. A process that gets the lock and does not find its own run named
-                        there does nothing: its cluster was stopped, or has not begun.
+    coordinator.lock    Held with flock by the active coordinator. The kernel releases it only when that process exits.
+                        A suspended process keeps the lock, so there is no takeover; traffic continues meanwhile.
+    coordinator.alive   Holds the id of the current run and the coordinator's node, and is removed on shutdown. A
+                        process that gets the lock but does not find its own run id here does not take over.
 
-A lock holds on one machine, and across machines where the file system says so. So those that wait are on the node of
-the coordinator, see `Where`. Where a file system has no locks at all nobody can wait for one: there is no standby, Ray
-starts the one coordinator anew, and SQLite alone is left to see that there are not two.
+File locks are reliable only within one machine, so the standby runs on the coordinator's node; see `Where`. On a file
+system without locks there is no standby: Ray restarts the single coordinator, and only SQLite's locking prevents a
+second one.
 """
 
 from __future__ import annotations
@@ -29,37 +27,32 @@ from pathlib import Path
 from actors.storage.locks import UNSUPPORTED
 
 POLL_S = 0.025
-"""A look costs 10 microseconds; a takeover takes ten times as long as this."""
+"""Interval between attempts to acquire the lock. An attempt costs 10 µs, and a takeover takes about 250 ms."""
 LOCK_FILE = "coordinator.lock"
 
 log = logging.getLogger("kittiwake")
 
 
 class Where(Enum):
-    """Whether a process may wait for the lock, by where it and the run's last coordinator are.
-
-    HERE:      both are on one node, where the lock decides.
-    ELSEWHERE: the coordinator's node is up, and this is another one: a lock taken here proves nothing.
-    LOST:      the coordinator's node is gone with all its processes; Ray has started this process in its place.
-    """
+    """The location of the last coordinator relative to this process, which decides whether it may take over."""
 
     HERE = "here"
+    """On the same node, so the lock decides."""
     ELSEWHERE = "elsewhere"
+    """On another live node, so holding the lock here proves nothing."""
     LOST = "lost"
+    """On a dead node. Ray has restarted this process as its replacement."""
 
 
 def where(last: str, own: str, alive: Collection[str]) -> Where:
-    """Compare the last coordinator's node with that of this process. alive: the nodes that Ray knows to be up."""
+    """Locate the last coordinator's node relative to this process's node, given the set of live nodes."""
     if last == own:
         return Where.HERE
     return Where.ELSEWHERE if last in alive else Where.LOST
 
 
 class Succession:
-    """The lock and the name of the run that goes on. directory: the cluster's data directory. run: names this run.
-
-    lockable: whether the file system has locks; known once somebody has tried.
-    """
+    """The coordinator's lock and run marker in a data directory. `run` is the id of this run of the cluster."""
 
     def __init__(self, directory: Path, run: str) -> None:
         self._lock_path = directory / LOCK_FILE
@@ -67,11 +60,12 @@ class Succession:
         self._run = run
         self._file: int | None = None
         self.lockable = True
+        """Whether the file system supports locks. Known only after the first attempt."""
 
-    # Which run goes on ---------------------------------------------------------------------------------------------
+    # The run marker ------------------------------------------------------------------------------------------------
 
     def node(self) -> str | None:
-        """Return the node of this run's last coordinator; None if the run has not begun, or was ended."""
+        """Return the node of this run's last coordinator, or None if the run has not started or has stopped."""
         try:
             run, _, node = self._alive_path.read_text().partition(" ")
         except OSError:
@@ -79,7 +73,7 @@ class Succession:
         return node if run == self._run else None
 
     def begin(self, node: str) -> None:
-        """Record that the run goes on, with its coordinator on this node."""
+        """Record that this run is active, with its coordinator on the given node."""
         aside = self._alive_path.with_suffix(".new")
         aside.write_text(f"{self._run} {node}")
         aside.replace(self._alive_path)
@@ -91,9 +85,9 @@ class Succession:
     # The lock ------------------------------------------------------------------------------------------------------
 
     def try_take(self) -> bool:
-        """Take the lock if nobody has it; tell whether it is ours. Raises OSError if the file cannot be opened.
+        """Try to acquire the lock without blocking, and return whether this process holds it.
 
-        The directory is made if it is not there.
+        Creates the directory if needed. Raises OSError if the lock file cannot be opened.
         """
         if self._file is not None:
             return True
@@ -114,7 +108,7 @@ class Succession:
         return True
 
     async def take(self, patience_s: float = math.inf) -> bool:
-        """Wait until the lock is ours, at most so long; tell whether it is. Raises OSError as `try_take`."""
+        """Wait up to `patience_s` for the lock, and return whether it was acquired. Raises OSError like `try_take`."""
         deadline = time.monotonic() + patience_s
         while not self.try_take():
             if time.monotonic() >= deadline:
@@ -123,21 +117,21 @@ class Succession:
         return True
 
     def release(self) -> None:
-        """Let others have it."""
+        """Release the lock, if it is held."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
 
 
 async def wait_for_port(host: str, port: int, patience_s: float) -> None:
-    """Return when nobody listens at the port, or after the time.
+    """Wait up to `patience_s` until the port is free.
 
-    A process that dies lets go of its lock and of its sockets one after the other, within a millisecond or two.
+    A dying process may release its lock a millisecond or two before its sockets.
     """
     deadline = time.monotonic() + patience_s
     while port and time.monotonic() < deadline:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
-            # Servers bind with this option too: it ignores ended connections that linger at the port.
+            # Match the real server, which also sets this option to ignore connections in TIME_WAIT.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((host, port))

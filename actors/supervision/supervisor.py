@@ -1,7 +1,7 @@
-"""Starts and ends the processes of slices, as Ray actors, when the coordinator asks for it; and keeps its memory.
+"""Starts and stops slices as Ray actors on behalf of the coordinator, and persists the coordinator's state.
 
-An actor is detached and named `layer-slot-incarnation`, so that it runs on whoever made it ends. Calls to Ray block and
-take milliseconds or, on a cluster without room, long: they are made on other threads than the coordinator's loop.
+Actors are detached and named `layer-slot-incarnation`, so they outlive their creator. Ray calls block, for a long time
+if the Ray cluster is full, so they run in threads off the coordinator's event loop.
 """
 
 from __future__ import annotations
@@ -23,30 +23,28 @@ from actors.supervision.spares import PREFIX, Spares, call
 from cluster.messages import Died, Loads, Peer, SpawnFailed
 
 STOP_S = 20.0
-"""How long an actor may take to close its ports, and an exit point to seal what it has written, before it is killed."""
+"""How long a stopping actor may take to close its ports and seal its output before it is killed."""
 
 LOADING_S, LEAST_S = 5.0, 0.1
-"""How often to look whether a process gets on with loading, and how much processor time it must have used since then: a
-process that hangs uses less."""
+"""Interval between progress checks of a starting process, and the CPU time per interval that counts as progress."""
 
 log = logging.getLogger("kittiwake")
 deaths = logging.getLogger("kittiwake.deaths")
-"""A logger of its own, as `kittiwake up` hides its lines and reports deaths itself."""
+"""A separate logger, because `kittiwake up` hides these lines and reports failures itself."""
 
 
 def actor_name(peer: Peer, incarnation: int) -> str:
-    """Return the name that Ray knows a process by."""
+    """Return the name of a slice's Ray actor."""
     return f"{peer.layer}-{peer.slot}-{incarnation}"
 
 
 class RaySupervisor:
-    """See `actors.runtime.performers.Supervisor`. make: returns a new actor of this name; it blocks. start: calls
-    its `start`.
+    """Implements `actors.runtime.performers.Supervisor` with Ray actors.
 
-    host:     where this process runs; others can be killed by their number on the same one only.
-    spares:   processes that wait to become a slice.
-    failures: what could not be started, or has died, and why; the newest last.
-    loaded:   rises whenever a process is seen to get on with loading.
+    Args:
+        make: Creates an actor with the given name. Blocking.
+        start: Calls an actor's `start` method.
+        host: This process's host. Only processes on the same host can be killed by pid.
     """
 
     def __init__(
@@ -66,13 +64,15 @@ class RaySupervisor:
         self._start = start
         self._made: dict[tuple[Peer, int], asyncio.Task[Any]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._ended: set[tuple[Peer, int]] = set()  # killed here; their death is no news
+        self._ended: set[tuple[Peer, int]] = set()  # killed on purpose, so their deaths are not logged
         self._closed = False
         self.failures: list[str] = []
+        """Messages about the slices that failed to start or died, oldest first."""
         self.loaded = 0
+        """A counter that increases whenever a starting process makes progress."""
 
     def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
-        """Begin to start a process."""
+        """Start a slice in the background, using a spare if one is available."""
         if not self._closed:
             name = actor_name(peer, incarnation)
             spare = self._take_spare(name)
@@ -81,7 +81,7 @@ class RaySupervisor:
             self._run(self._begin(peer, incarnation, client_address, making))
 
     def _take_spare(self, name: str) -> Any | None:
-        """Return a spare that is recorded as the process of this name; None if a new process has to be started."""
+        """Take a spare and record it under this slice name. Return None if a new process must be started."""
         spare = self._spares.take()
         if spare is None:
             return None
@@ -96,13 +96,13 @@ class RaySupervisor:
         return spare[1]
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Begin to end a process."""
+        """Stop a slice gracefully in the background."""
         self._run(self._end(peer, incarnation))
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        """Kill a process that is taken for dead: one that hangs could not answer a request to end."""
+        """Kill a slice that was declared dead. It may be hung, and so unable to handle a stop request."""
         here = host == self._host
-        if not here or _is_role(pid):  # else it has died already, which `_watch` reports
+        if not here or _is_role(pid):  # otherwise it has already died, which `_watch` reports
             log.warning("%s is taken for dead: process %d on %s is ended", peer, pid, host)
             self._ended.add((peer, incarnation))
             if here:
@@ -111,20 +111,20 @@ class RaySupervisor:
         self._run(self._end(peer, incarnation, patient=False))
 
     def watch(self, peer: Peer, incarnation: int) -> None:
-        """Report the death of a slice's process that an earlier incarnation of the coordinator has started."""
+        """Monitor a slice that an earlier coordinator started, and report its death."""
         self._run(self._watch(peer, incarnation, self._found(peer, incarnation)))
 
     async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
-        """Return the spares that an earlier coordinator has left and that are none of these processes."""
+        """Return the previous coordinator's spares, except those that have become one of these slices."""
         used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await asyncio.to_thread(_unused, used)
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Have it on disk on return."""
+        """Durably save the coordinator's state and one history entry."""
         self._store.write(memory, entry)
 
     async def close(self, processes: Iterable[tuple[Peer, int]]) -> None:
-        """End these processes and start no more."""
+        """Stop these slices and all spares, and start no new ones."""
         self._closed = True
         await self._spares.close()
         await asyncio.gather(*(self._end(peer, incarnation) for peer, incarnation in processes))
@@ -132,7 +132,7 @@ class RaySupervisor:
 
     def _run(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)  # the loop itself holds tasks weakly
+        self._tasks.add(task)  # the event loop holds only weak references to tasks
         task.add_done_callback(self._tasks.discard)
         return task
 
@@ -146,21 +146,21 @@ class RaySupervisor:
                 loading.cancel()
             self._run(self._watch(peer, incarnation, making))
         except Exception as error:
-            if (peer, incarnation) in self._made:  # else it was stopped while it started
-                reason = str(getattr(error, "cause", None) or error).partition("\n")[0]  # Ray tells long stories
+            if (peer, incarnation) in self._made:  # otherwise it was stopped during its startup
+                reason = str(getattr(error, "cause", None) or error).partition("\n")[0]  # drop Ray's traceback
                 log.warning("%s did not start: %s", peer, reason)
                 self.failures.append(f"{peer}: {reason}")
                 self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
 
     async def _tell_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
-        """Report Loads as long as the process gets on with loading, which takes minutes on a very busy machine."""
+        """Dispatch Loads while a starting process keeps using CPU. Loading can take minutes on a very busy machine."""
         before_s = 0.0
         while True:
             await asyncio.sleep(LOADING_S)
             try:
                 used_s = await call(actor.used_s)
-            except Exception as error:  # its start will say why
-                log.debug("%s does not say how far it is: %s", peer, error)
+            except Exception as error:  # the failed `start` call reports the reason
+                log.debug("%s did not report its loading progress: %s", peer, error)
                 return
             if used_s - before_s > LEAST_S:
                 before_s = used_s
@@ -191,14 +191,14 @@ class RaySupervisor:
             log.debug("%s was not there to be stopped: %s", peer, error)
             return
         if patient:
-            with contextlib.suppress(Exception):  # it may be dead, or busy
+            with contextlib.suppress(Exception):  # it may be dead or unresponsive
                 await asyncio.wait_for(call(actor.stop), STOP_S)
         with contextlib.suppress(Exception):
             await asyncio.to_thread(_kill, actor)
 
 
 def _is_role(pid: int) -> bool:
-    """Tell whether the process with this number is a role's; numbers are given again."""
+    """Return whether this pid still belongs to a slice process, since pids are reused."""
     try:
         return b"RoleActor" in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -215,7 +215,7 @@ def _unused(used: set[str | None]) -> list[tuple[str, Any]]:
     found = []
     for name in ray.util.list_named_actors():
         if name.startswith(PREFIX) and name not in used:
-            with contextlib.suppress(Exception):  # it has died meanwhile
+            with contextlib.suppress(Exception):  # it has died in the meantime
                 found.append((name, ray.get_actor(name)))
     return found
 

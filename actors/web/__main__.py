@@ -1,4 +1,4 @@
-"""The web process as `child.py` starts it: `python -m actors.web DESCRIPTOR`, with JSON lines on stdin."""
+"""Entry point of the web process that `child.py` starts: `python -m actors.web DESCRIPTOR`, with JSON on stdin."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 from functools import partial
 
 HUNG_S = 60.0
-"""If the event loop stands still for this long, the process prints where, and ends so that it is started again."""
+"""If the event loop is blocked for this long, the process prints a traceback and exits, so that it is restarted."""
 
 
 async def _serve(listener: socket.socket) -> None:
@@ -44,7 +44,7 @@ async def _end_if_hung() -> None:
 
 def main() -> None:
     """Serve the page until stdin closes."""
-    # Ctrl-C reaches the parent too, which closes stdin. This comes before the slow imports.
+    # The parent also gets Ctrl-C and then closes stdin. Ignore the signal before the slow imports.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     import uvloop
 

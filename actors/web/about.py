@@ -1,4 +1,4 @@
-"""What the page offers, from the configuration: quantities, their limits, the map's background (`GET /about`)."""
+"""Builds the response of `GET /about`: the map's quantities, their limit values, and its background."""
 
 from __future__ import annotations
 
@@ -18,16 +18,12 @@ from cluster.readings.limits import Limit, load_limits
 OUTLINES = Path(__file__).with_name("page") / "outlines"
 OUTLINE_BYTES_MAX = 8 << 20
 HOURS = {"hour": 1, "eight_hours": 8, "day": 24}
-"""The averagings that a live map can be held against."""
+"""The averaging periods that the live map supports, in hours."""
 USUAL_ORDER = ("no2", "o3", "pm10", "pm25")
 
 
 class About:
-    """The settings with the files that they name. Raises ConfigError.
-
-    hours_needed: for a mean over so many hours, how many of them must have a value.
-    outline:      the user's own GeoJSON file, if there is one.
-    """
+    """The map's settings, with the limit and outline files loaded. Raises ConfigError if they are invalid."""
 
     def __init__(self, settings: WebSettings) -> None:
         self._settings = settings
@@ -40,12 +36,14 @@ class About:
         self.quantities = list(dict.fromkeys(settings.quantities or [*usual, *limited]))
         coverage = listed.coverage
         self.hours_needed = {1: 1, 8: math.ceil(8 * coverage.eight_hours), 24: math.ceil(24 * coverage.day)}
+        """For each averaging period in hours, the minimum number of hours that must have data."""
         shipped = settings.outline is None or settings.outline in SHIPPED_OUTLINES
         self.outline = None if shipped else _read_outline(Path(str(settings.outline)))
+        """The content of the user's GeoJSON outline, or None."""
         self._check_names()
 
     def document(self) -> bytes:
-        """Return the JSON for the browser."""
+        """Return the JSON body of `GET /about`."""
         settings = self._settings
         return msgspec.json.encode(
             {
@@ -66,7 +64,9 @@ class About:
         )
 
     def _outlines(self) -> list[dict[str, Any]]:
-        """Return the backgrounds, with addresses relative to the scripts. One with a `bbox` is for stations in it."""
+        """Return the map outlines, with URLs relative to the scripts. One with a `bbox` applies to stations inside
+        it.
+        """
         if self.outline is not None:
             return [{"url": "../outline"}]
         if self._settings.outline is not None:
@@ -80,7 +80,7 @@ class About:
     def _check_names(self) -> None:
         names = self._settings.readings
         if names.timezone != "UTC" and names.timezone not in zoneinfo.available_timezones():
-            raise ConfigError(f"web.readings.timezone: {names.timezone!r} is no time zone, such as Europe/Madrid")
+            raise ConfigError(f"web.readings.timezone: {names.timezone!r} is not a time zone, such as Europe/Madrid")
         try:
             for quantity in (names.station, *self.quantities):
                 MapQuestion(quantity, Area(0, 0, 0, 0)).filter(names.latitude, names.longitude)
@@ -93,7 +93,7 @@ def _described(limit: Limit) -> dict[str, object]:
 
 
 def _read_outline(path: Path) -> bytes:
-    """Return a GeoJSON file without its white space. Raises ConfigError for one that the map could not draw."""
+    """Read and minify a GeoJSON file. Raises ConfigError if the map could not draw it."""
     where = f"web.outline: {path}"
     try:
         if path.stat().st_size > OUTLINE_BYTES_MAX:
@@ -108,7 +108,7 @@ def _read_outline(path: Path) -> bytes:
         raise ConfigError(f"{where}: no GeoJSON: it has no geometry with coordinates")
     for position in positions:
         if abs(position[0]) > 360 or abs(position[1]) > 90:
-            raise ConfigError(f"{where}: {position} is no longitude and latitude; convert the file to WGS 84")
+            raise ConfigError(f"{where}: {position} is not a longitude and latitude; convert the file to WGS 84")
     return msgspec.json.encode(document)
 
 

@@ -1,4 +1,4 @@
-"""The lines with which commands tell where the web page is."""
+"""Formats the web page's URLs for the commands that print them."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from cluster.config import Config
 
 
 def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[str]:
-    """Return the addresses of the map and the console, and how to let the page log in if it cannot.
+    """Return lines with the URLs of the map and the console, and a hint if the map lacks a login.
 
-    The console gets a new key, unless `keep_key` is set and it has one.
+    Generates a new console key, unless `keep_key` is set and a key exists.
     """
     key = (read_key(config) if keep_key else None) or new_key(config)
     lines = [f"the map: {url}  the console: {url}cluster#{key}"]

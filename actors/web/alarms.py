@@ -1,7 +1,7 @@
 """`GET /alarms?quantity=no2&limit=200&hours=1[&area=S,W,N,E]`: when stations crossed a limit, newest first.
 
-The crossings come from the same hourly means as the map. So they exist for any limit that a visitor types, reach back
-to before the question was asked, and cost the cluster nothing; a subscription with `when` would offer none of that.
+Crossings are computed from the map's hourly means. Unlike a subscription with `when`, this works for any limit that a
+visitor types, covers the time before the request, and puts no load on the cluster.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from actors.web.portal.viewers import Portal
 
 ALARMS_MAX = 100
 REQUESTS_MAX = 8
-"""Requests that are worked on at a time; one more gets status 503."""
+"""Maximum concurrent requests. Further requests get status 503."""
 STATIONS_A_TURN = 50
-"""After so many stations the event loop gets a turn."""
+"""Number of stations processed before yielding to the event loop."""
 
 
 class _AlarmQuery(msgspec.Struct):
@@ -31,7 +31,7 @@ class _AlarmQuery(msgspec.Struct):
 
 
 class Alarms:
-    """Answers requests from a portal's stations."""
+    """Handles `GET /alarms` from the stations in a Portal."""
 
     def __init__(self, portal: Portal) -> None:
         self._portal = portal

@@ -1,8 +1,8 @@
-"""Runs the web process as a child of `kittiwake up` or `demo`, and starts it again when it dies.
+"""Runs the web server as a child process of `kittiwake up` or `demo`, and restarts it when it dies.
 
-The parent holds the listening socket, so the address stays the same and browsers wait while there is no child. The
-child (`__main__.py`) reads JSON lines from stdin: the configuration, then the demo's news. It ends when stdin closes,
-which also happens if the parent is killed.
+The parent owns the listening socket, so the address is stable and browsers queue during a restart. The child
+(`__main__.py`) reads JSON lines from stdin: first the configuration, then the demo's status updates. It exits when
+stdin closes, which includes the parent being killed.
 """
 
 from __future__ import annotations
@@ -21,18 +21,19 @@ from actors.web.listening import listen, page_url
 from cluster.config import Config
 
 NICENESS = 5
-"""The cluster's processes come first where the processor is short."""
+"""Added to the child's niceness, so that the cluster's processes take priority."""
 RESTART_S = (0.5, 30.0)
-"""The first and the longest pause before a new start. It doubles while the child keeps dying early."""
+"""Initial and maximum restart delay. The delay doubles while the child keeps crashing soon after it starts."""
 END_S = 3.0
 
 
 class WebChild:
-    """The web process, as its parent sees it. started: set after the first attempt to start it."""
+    """The parent's handle to the web process."""
 
     def __init__(self, config: Config, listener: socket.socket, say: Callable[[str], None]) -> None:
         self.url = page_url(config, listener)
         self.started = asyncio.Event()
+        """Set after the first attempt to start the process."""
         self._config = config
         self._listener = listener
         self._say = say
@@ -40,12 +41,12 @@ class WebChild:
         self.process: asyncio.subprocess.Process | None = None
 
     def announce(self, **news: int) -> None:
-        """Add to what the page's header says about the demo."""
+        """Update the demo status shown in the page's header."""
         self._news = {**(self._news or {}), **news}
         self._write(self._news)
 
     async def keep_running(self) -> None:
-        """Run the process until cancelled."""
+        """Run the web process and restart it whenever it exits, until cancelled."""
         pause_s = RESTART_S[0]
         while True:
             begun_s = time.monotonic()
@@ -92,7 +93,7 @@ class WebChild:
 
 @contextlib.asynccontextmanager
 async def web_child(config: Config, say: Callable[[str], None]) -> AsyncIterator[WebChild | None]:
-    """Keep a web process running; yield None if the configuration wants none. say: gets a line when it has died."""
+    """Run the web process within the block, or yield None if it is disabled. `say` receives restart messages."""
     if not config.web.enabled:
         yield None
         return
@@ -100,7 +101,7 @@ async def web_child(config: Config, say: Callable[[str], None]) -> AsyncIterator
         child = WebChild(config, listener, say)
         keeping = asyncio.create_task(child.keep_running())
         try:
-            await child.started.wait()  # the caller may block the loop next, as the start of Ray does
+            await child.started.wait()  # the caller may block the loop next, for example to start Ray
             yield child
         finally:
             keeping.cancel()

@@ -1,4 +1,4 @@
-"""The paths of the visitors' page."""
+"""The HTTP routes of the live map."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
 
 LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
-"""The task that keeps the map alive. It ends only by a bug, and the process must then end too."""
+"""The task that updates the live map. It ends only because of a bug, and the process must then exit."""
 
 
 def install(app: web.Application, site: Site, recent: Recent) -> None:
-    """Add `/`, `/about`, `/outline`, `/live` and `/alarms`. Raises ConfigError for a file that the settings name."""
+    """Add the routes `/`, `/about`, `/outline`, `/live` and `/alarms`. Raises ConfigError for invalid settings."""
     about = About(site.config.web)
     portal = Portal(site.config.web, about.quantities, about.hours_needed)
     sockets = VisitorSockets(site, portal, recent)

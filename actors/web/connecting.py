@@ -1,4 +1,4 @@
-"""How the web process reaches its cluster, and whom it logs in as."""
+"""Connects the web process to its cluster, with the right credentials and TLS settings."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ SECRET_FILE = "web.secret"
 CONNECT_S = 5.0
 
 _known_certificates: dict[str, list[bytes]] = {}
-"""By file, the newest first. They outlive a client, as the page connects only while it is viewed."""
+"""The recent server certificates by file path, newest first. Global, because clients are short-lived."""
 
 
 def secret_file(config: Config) -> Path:
-    """Return the file with the secret of `web.user`."""
+    """Return the path of the file that holds the secret of `web.user`."""
     given = config.web.password_file
     return config.directory / SECRET_FILE if given is None else Path(given)
 
 
 def login_hint(config: Config) -> str:
-    """Return how to let the page into a cluster with users."""
+    """Return the command that creates the web page's user and its secret file."""
     return f"kittiwake user add {config.web.user} --role subscriber > {secret_file(config)}"
 
 
 def read_secret(config: Config) -> str:
-    """Return the secret of `web.user`. Raises ConfigError, which says how to make one."""
+    """Return the secret of `web.user`. Raises ConfigError with instructions if it is missing."""
     try:
         secret = secret_file(config).read_text(encoding="utf-8", errors="replace").strip()
     except OSError as error:
@@ -49,7 +49,7 @@ def read_secret(config: Config) -> str:
 
 
 def remote_client(config: Config, url: str) -> Client:
-    """Return a client of the cluster at an address. Raises ConfigError."""
+    """Return a client for the cluster at `url`. Raises ConfigError if the secret cannot be read."""
     settings = config.web
     user, secret = (None, None) if settings.password_file is None else (settings.user, read_secret(config))
     return connect(url, user=user, password=secret, ca=settings.ca, connect_timeout_s=CONNECT_S)
@@ -58,10 +58,13 @@ def remote_client(config: Config, url: str) -> Client:
 def local_client(
     config: Config, *, user: str | None = None, password: str | None = None, client_id: str | None = None
 ) -> Client:
-    """Return a client of the cluster whose data directory is on this machine.
+    """Return a client for the cluster whose data directory is on this machine.
 
-    It asks the coordinator for a connection point at each attempt, since their ports change.
-    Raises: KittiwakeError if the cluster does not run; ConfigError if it has users and the page has no secret.
+    Each connection attempt asks the coordinator for a connection point, because their ports can change.
+
+    Raises:
+        KittiwakeError: The cluster is not running.
+        ConfigError: The cluster requires a login, and the web page has no secret.
     """
     read_run_file(config)
     if user is None and password is None and config.users_file.exists():
@@ -104,12 +107,12 @@ async def _any_address(config: Config) -> str:
 async def _open_tls(
     config: Config, files: TlsFiles, factory: Callable[[], asyncio.Protocol], host: str, port: int
 ) -> asyncio.Transport:
-    """Connect, trusting `web.ca`, or else exactly the cluster's own certificate under whichever name."""
+    """Open a TLS connection that trusts `web.ca`, or else pins the cluster's own certificate regardless of name."""
     certificates = _own_certificates(files.certificate)
     names = []
     if config.web.ca is not None:
         context = ssl.create_default_context(cafile=config.web.ca)
-        # The page connects by address, which a public authority's certificate does not name.
+        # We connect by IP address, which a public CA's certificate does not list, so verify its DNS name.
         names = [name.replace("*", "web") for one in certificates for name in hosts_of(one)[:1]]
     elif certificates:
         context = ssl.create_default_context(cadata=b"".join(certificates))
@@ -119,7 +122,7 @@ async def _open_tls(
         raise TlsError(f"client_port.tls: {files.certificate} cannot be read, or has no certificate in PEM form")
     context.set_alpn_protocols([ALPN])
     loop = asyncio.get_running_loop()
-    for name in dict.fromkeys([*names, host]):  # on another machine the file may hold another certificate
+    for name in dict.fromkeys([*names, host]):  # another machine may have a different certificate at the same path
         try:
             transport, _ = await loop.create_connection(factory, host, port, ssl=context, server_hostname=name)
         except ssl.SSLCertVerificationError as error:
@@ -135,14 +138,14 @@ async def _open_tls(
 
 
 def _own_certificates(path: str) -> list[bytes]:
-    """Return the certificate in the file and the one before it, in DER.
+    """Return the file's current certificate and the previous one, DER-encoded.
 
-    During a renewal a connection point shows the former certificate until it can use the new files.
+    During a renewal, a connection point serves the previous certificate until the new files are usable.
     """
     known = _known_certificates.setdefault(path, [])
     with contextlib.suppress(OSError, ValueError, IndexError):  # the file is being replaced
         newest = certificates_in(Path(path).read_text(encoding="ascii", errors="ignore"))[0]
         if newest not in known[:1]:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=newest)  # raises if it is damaged
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=newest)  # raises if it is corrupt
             known[:] = [newest, *known[:1]]
     return known

@@ -1,8 +1,8 @@
-"""Feeds the visitors' pictures: one subscription for each, and the history for what came before it.
+"""Feeds the live map from the cluster: one subscription per picture, plus the history for earlier readings.
 
-The web process is connected to the cluster only while somebody looks at the map. Its subscriptions have the policy
-`drop_oldest`, so the cluster never waits for it. `latest_per_key(station)` would leave hours out of the running means
-whenever two readings of a station wait for a moment, as they do while a new subscription gets its valid ones.
+The web process is connected only while someone is viewing the map. It subscribes with `drop_oldest`, so it never slows
+the cluster. `latest_per_key(station)` would leave gaps in the running means whenever two readings of a station are
+queued, as happens while a new subscription receives the retained readings.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ log = logging.getLogger("kittiwake.web")
 
 RETRY_S = 1.0
 REFUSED_RETRY_S = 10.0
-"""After a refused login or subscription. Ten failed logins in a minute would lock the user out."""
+"""Retry delay after a refused login or subscription. Ten failed logins in a minute would lock the user out."""
 USERS_LAG_S = 5.0
-"""A change of the file with the users is in force in the cluster after this time."""
+"""Time allowed for a change of the users file to take effect in the cluster."""
 HISTORY_LAG_S = 10.0
-"""What a subscription has missed is in the history after about this time."""
+"""Approximate delay until a reading that a subscription missed appears in the history."""
 HISTORY_PATIENCE_S = 1.0
-"""A new picture waits no longer than this for the history."""
+"""Maximum time that a new picture waits for the history before it is shown."""
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
 Recent = Callable[[str, int], Awaitable[list[Reading]]]
-"""Returns the stored readings of a quantity, oldest first, for so many seconds before each station's newest."""
+"""Returns a quantity's stored readings from the given seconds before each station's newest one, oldest first."""
 
 
 class Feed:
-    """Keeps the portal's stations up to date while `run` runs. changed: called when viewers may be due a frame."""
+    """Keeps the Portal's stations up to date while `run` is running, and calls `changed` after each update."""
 
     def __init__(self, site: Site, portal: Portal, recent: Recent, changed: Callable[[], None]) -> None:
         self._site = site
@@ -54,23 +54,23 @@ class Feed:
         self._pictures_changed = asyncio.Event()
         self._fills: dict[str, asyncio.Task[None]] = {}
         self._incomplete: set[str] = set()
-        """Quantities of which readings may have been missed lately."""
+        """Quantities for which recent readings may have been missed."""
         self._last_warning = ""
 
     @property
     def state(self) -> ClusterState:
-        """How the connection to the cluster is."""
+        """The state of the connection to the cluster."""
         return "unreachable" if self._client is not None and not self._client.connected else self._state
 
     def follow_pictures(self) -> None:
-        """Have subscriptions opened and closed for the portal's pictures. Without a cluster, show what is known."""
+        """Sync the subscriptions with the Portal's pictures. If the cluster is unavailable, show the cached data."""
         self._pictures_changed.set()
         if self.state in ("unreachable", "refused"):
             for picture in self._portal.pictures.values():
                 self._portal.complete(picture)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Feed the Portal until cancelled, starting afresh whenever the web user's permission changes."""
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
             changes = self._permission_changes()
@@ -85,9 +85,9 @@ class Feed:
                 self._portal.forget_readings()
 
     async def _permission_changes(self) -> AsyncIterator[None]:
-        """Yield at the start, and when what the page's user may receive has changed: older readings must go then.
+        """Yield once at the start, and again whenever the web user's receive permission changes.
 
-        Yields twice for each change, since the cluster may read the file with the users later than this process.
+        Each change yields twice, because the cluster may apply the users file later than this process does.
         """
         users = KnownUsers(self._site.config)
 
@@ -109,7 +109,7 @@ class Feed:
             self._filling(quantity)
         task = asyncio.current_task()
         assert task is not None
-        while not task.cancelling():  # a TaskGroup drops a cancellation that comes together with an error
+        while not task.cancelling():  # a TaskGroup swallows a cancellation that coincides with an error
             while not self._portal.pictures:
                 self._state = "connecting"
                 await self._next_change()
@@ -120,7 +120,7 @@ class Feed:
         self._pictures_changed.clear()
 
     async def _connect(self) -> None:
-        """Stay connected until no picture is left. After a failure, wait before returning."""
+        """Stay connected while any picture is open. After a failure, wait for the retry delay before returning."""
         try:
             try:
                 async with self._site.connect() as self._client:
@@ -151,10 +151,11 @@ class Feed:
             finally:
                 for task in subscribed.values():
                     task.cancel()
-                await client.close()  # or the subscriptions would wait for a cluster that is gone to confirm their end
+                # otherwise each subscription would wait for an unreachable cluster to confirm its end
+                await client.close()
 
     async def _subscribe(self, client: Client, picture: Picture) -> None:
-        """Keep the subscription of a picture open until cancelled."""
+        """Keep a picture's subscription open until cancelled."""
         question, columns = picture.question, self._columns
         text = question.filter(columns.latitude, columns.longitude)
         while True:
@@ -162,11 +163,11 @@ class Feed:
             try:
                 async with await client.subscribe(text, policy="drop_oldest", initial="valid") as subscription:
                     await subscription.caught_up()
-                    await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also gives `_read` its turn
+                    await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also lets `_read` run
                     self._incomplete.add(question.quantity)
                     self._portal.complete(picture)
                     self._changed()
-                    await subscription.take()  # `_read` gets the notifications; this raises if the cluster ends it
+                    await subscription.take()  # only waits for the subscription to fail; `_read` gets the notifications
             except (FilterError, RefusedError) as error:
                 self._warn(f"the map gets no readings of {question.quantity}: {error}")
                 self._portal.complete(picture, refused=True)
@@ -191,7 +192,7 @@ class Feed:
                 stations.take(reading.station, _measurement(reading), publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
-        """Read the history again for quantities with missed readings, once it has had the time to get them."""
+        """Periodically reload from the history the quantities with missed readings or without live data."""
         while True:
             incomplete, self._incomplete = self._incomplete, set()
             await asyncio.sleep(HISTORY_LAG_S)
@@ -200,7 +201,7 @@ class Feed:
                 await asyncio.wait([self._filling(quantity)])
 
     def _filling(self, quantity: str) -> asyncio.Task[None]:
-        """Return the task that reads a quantity from the history; start one unless one runs."""
+        """Return the task that loads a quantity from the history, starting one if none is running."""
         if quantity not in self._fills or self._fills[quantity].done():
             self._fills[quantity] = self._tasks.create_task(self._fill(quantity))
         return self._fills[quantity]
@@ -221,7 +222,7 @@ class Feed:
 
 
 def _measurement(reading: Reading) -> Measurement:
-    """Return a reading with its place only if that is on the earth. Receivers without a fix send 0, 0."""
+    """Convert a reading, dropping invalid coordinates. These include 0, 0, which GPS receivers send without a fix."""
     latitude, longitude = reading.latitude, reading.longitude
     if (
         latitude is None

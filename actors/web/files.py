@@ -1,7 +1,7 @@
-"""The files of `page/`, served from memory: a request's path is a key of a dictionary and never reaches the disk.
+"""Serves the files in `page/` from memory. A request path is only a dictionary key, and never reaches the disk.
 
-Scripts and styles are served below `/DIGEST/`, where DIGEST changes with any file, so browsers may keep them for ever.
-In an HTML file `"@/` stands for that folder. Addresses are relative, so a proxy may serve the page below any path.
+Scripts and styles are served under `/DIGEST/`, a hash of all files, so browsers can cache them forever. In HTML files,
+`"@/` is replaced by that prefix. URLs are relative, so a proxy can serve the page under any path.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CACHE_FOR_EVER = "public, max-age=31536000, immutable"
 
 
 class StaticBody:
-    """An answer that is the same for everybody, compressed once."""
+    """A constant response body, compressed once in advance."""
 
     def __init__(self, content: bytes, content_type: str) -> None:
         self._content = content
@@ -34,7 +34,7 @@ class StaticBody:
         self._etag = f'W/"{_digest(content)}"'
 
     def response(self, request: web.Request, cache_control: str = "no-cache") -> web.Response:
-        """Return the content, compressed if the browser accepts that; status 304 if the browser has it already."""
+        """Return the content, gzipped if the client accepts that, or status 304 if its cached copy is current."""
         headers = {"Cache-Control": cache_control, "ETag": self._etag, "Vary": "Accept-Encoding"}
         if request.headers.get("If-None-Match") == self._etag:
             return web.Response(status=304, headers=headers)
@@ -45,20 +45,20 @@ class StaticBody:
 
 
 class PageFiles:
-    """All files of the page. reread: read them again whenever a page is opened, for those who edit them."""
+    """The page's static files. With `reread`, they are reloaded on each page load, for development."""
 
     def __init__(self, *, reread: bool = False) -> None:
         self._reread = reread
         self._read()
 
     def page(self, request: web.Request, name: str) -> web.Response:
-        """Return an HTML file of `page/`, for an address without a folder such as `/` or `/cluster`."""
+        """Serve an HTML file from `page/`. The route must be at the top level, such as `/` or `/cluster`."""
         if self._reread:
             self._read()
         return self._bodies[name].response(request)
 
     async def asset(self, request: web.Request) -> web.Response:
-        """Answer `GET /{digest}/{name}`."""
+        """Handle `GET /{digest}/{name}`."""
         name = request.match_info["name"]
         if request.match_info["digest"] != self.digest or name not in self._bodies or name.endswith(".html"):
             raise web.HTTPNotFound

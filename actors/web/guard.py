@@ -1,8 +1,8 @@
-"""Which requests are answered, whose they are, and the security headers of each answer.
+"""Validates the Host and Origin of requests, determines the client's address, and adds security headers.
 
-A foreign site can point a DNS name of its own at this machine (DNS rebinding). The browser then sends that name as
-both `Host` and `Origin`, so comparing the two is not enough: a name has to be in `web.names`. An IP address cannot be
-rebound and is always accepted as `Host`.
+With DNS rebinding, another site points its own name at this machine, and the browser sends that name as both `Host` and
+`Origin`. Comparing the two is therefore not enough: the name must be listed in `web.names`. An IP address cannot be
+rebound, and is always accepted as `Host`.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from aiohttp.typedefs import Handler
 from cluster.config import WebSettings
 
 REFUSALS_LOGGED_MAX = 100
-"""Distinct names and origins; visitors choose them, and must not be able to fill the log."""
+"""Maximum number of distinct refusals logged, so that visitors cannot flood the log."""
 
 log = logging.getLogger("kittiwake.web")
 
 
 def install(app: web.Application, settings: WebSettings) -> None:
-    """Check `Host` and `Origin` of each request, and add the security headers to each answer."""
+    """Check the `Host` and `Origin` of each request, and add the security headers to each response."""
     names = {name.lower() for name in settings.names}
     hosts = {"localhost", settings.host.lower(), *names}
     city_policy = _content_security_policy(settings.tiles, settings.embed)
@@ -31,7 +31,7 @@ def install(app: web.Application, settings: WebSettings) -> None:
     logged: set[str] = set()
 
     def refusal(reason: str, hint: str = "") -> web.HTTPForbidden:
-        # A browser hides the answer to a script's request, so the log is where an operator learns of it.
+        # Browsers hide this response from scripts, so the operator can only find out from the log.
         if reason not in logged and len(logged) < REFUSALS_LOGGED_MAX:
             logged.add(reason)
             log.warning("%s%s", reason, hint)
@@ -60,9 +60,9 @@ def install(app: web.Application, settings: WebSettings) -> None:
 
 
 def visitor_address(request: web.Request, settings: WebSettings) -> str:
-    """Return the address that limits count for: the last one in `X-Forwarded-For` and the socket's that is no proxy.
+    """Return the client address for rate limits: the last hop, via `X-Forwarded-For`, that is not a trusted proxy.
 
-    An IPv6 address counts as its /64 network, since one household has all of that.
+    An IPv6 address is reduced to its /64 network, because one household controls all of it.
     """
     proxies = [ipaddress.ip_network(proxy, strict=False) for proxy in settings.proxies]
     forwarded = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")
@@ -82,7 +82,7 @@ def _content_security_policy(tiles: str | None, embedders: list[str]) -> str:
     images = "'self'"
     if tiles is not None:
         parts = urlsplit(tiles.replace("{s}", "*"))
-        images += f" data: {parts.scheme}://{parts.netloc}"  # Leaflet cancels a tile by giving it a data: image
+        images += f" data: {parts.scheme}://{parts.netloc}"  # Leaflet cancels a tile load by setting a data: URL
     ancestors = " ".join(site.rstrip("/") for site in embedders) or "'none'"
     return (
         f"default-src 'none'; script-src 'self'; style-src 'self'; img-src {images}; connect-src 'self'; "

@@ -1,4 +1,4 @@
-"""The web page's port and address, and what would keep it from starting."""
+"""Opens the web server's listening socket, and checks its settings before startup."""
 
 from __future__ import annotations
 
@@ -18,21 +18,22 @@ BACKLOG = 1024
 
 
 def check_page(config: Config) -> None:
-    """Raise KittiwakeError if a cluster is to have a page and that could not start."""
-    if config.web.enabled and running_at(config.directory) is None:  # else the cluster's own start has a better error
+    """Raise KittiwakeError if the web page is enabled but could not start."""
+    # if a cluster is already running, the launcher gives a clearer error
+    if config.web.enabled and running_at(config.directory) is None:
         check_files(config)
         listen(config.web).close()
 
 
 def check_files(config: Config) -> None:
-    """Raise ConfigError if a file that the section `web` names cannot be used."""
+    """Raise ConfigError if a file referenced in the `web` section is unusable."""
     About(config.web)
     if config.web.tls is not None:
         read_certificate(config.web.tls, "web.tls")
 
 
 def listen(settings: WebSettings) -> socket.socket:
-    """Return a socket that listens as the settings say. Raises KittiwakeError."""
+    """Return a socket listening on `web.host` and `web.port`. Raises KittiwakeError if that fails."""
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
     if settings.port is None:
         with contextlib.suppress(OSError):
@@ -46,7 +47,7 @@ def listen(settings: WebSettings) -> socket.socket:
 
 
 def page_url(config: Config, listener: socket.socket) -> str:
-    """Return the address to open in a browser, with a slash at the end."""
+    """Return the page's URL, with a trailing slash."""
     settings = config.web
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
     if config.web_tls is None:

@@ -1,7 +1,7 @@
-"""Reads the matched output for the web process without holding up its event loop.
+"""Reads the matched output for the web process without blocking its event loop.
 
-Files are read and decoded on threads, where pyarrow releases the interpreter. Work in Python is done on the loop, in
-short turns: a thread that computes in Python would delay every write to a socket by the interpreter's switch interval.
+Files are read and decoded in threads, where pyarrow releases the GIL. Pure Python work runs on the loop in short
+slices, because a thread holding the GIL would delay every socket write by the interpreter's switch interval.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ T = TypeVar("T")
 ATTRIBUTE_COLUMNS = ["numbers", "integers", "strings", "flags", "nulls"]
 TURN_S = 0.003
 ROWS_AT_ONCE = 256
-"""Rows that are converted to Python objects in one call: about a turn's work."""
+"""Rows converted to Python objects per call, which takes about TURN_S."""
 
 
 def open_output(config: Config) -> Log | None:
-    """Return the cluster's matched output as it is committed now; None if there is none.
+    """Return a snapshot of the cluster's committed output, or None if there is none.
 
-    Blocks, and loads pyarrow at the first call. Raises: OutputError, OSError.
+    Blocks, and imports pyarrow on the first call. Raises OutputError or OSError.
     """
     if config.output.path is None:
         return None
@@ -44,16 +44,16 @@ def open_output(config: Config) -> Log | None:
 
 
 async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> AsyncIterator[pa.Table]:
-    """Yield the rows of these offsets, as `Log.rows` does."""
+    """Yield the rows at these offsets as tables, running `Log.rows` in a thread."""
     tables = log.rows(slot, offsets.start, offsets.stop, columns)
     while (table := await asyncio.to_thread(next, tables, None)) is not None:
         yield table
 
 
 def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
-    """Yield the attributes of each row, as `attributes_of` gives them.
+    """Yield the attributes of each row, like `attributes_of`.
 
-    A column's names and values are converted at once, which is more than twice as fast as converting row by row.
+    Whole columns are converted at once, which is more than twice as fast as converting row by row.
     """
     for batch in table.select(ATTRIBUTE_COLUMNS).to_batches(ROWS_AT_ONCE):
         rows: list[dict[str, Value]] = [{} for _ in range(len(batch))]
@@ -67,22 +67,22 @@ def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
 
 
 def _entries(kind: str, entries: pa.Array) -> list[tuple[str, Value]]:
-    """Return the names and values in a part of one of ATTRIBUTE_COLUMNS."""
+    """Return the (name, value) pairs in a slice of one of the ATTRIBUTE_COLUMNS."""
     if kind == "nulls":
         return [(name, None) for name in entries.to_pylist()]
     names, values = entries.flatten()
-    # Integers are stored as decimals, which are converted fastest by way of text.
+    # Integers are stored as decimals, and converting them via strings is fastest.
     converted = map(int, values.cast("string").to_pylist()) if kind == "integers" else values.to_pylist()
     return list(zip(names.to_pylist(), converted, strict=True))
 
 
 def microseconds_in(table: pa.Table, column: str) -> list[int]:
-    """Return a column of times as microseconds since 1970; 0 for null."""
+    """Return a timestamp column as Unix microseconds, with 0 for null."""
     return [time_us or 0 for time_us in table[column].cast("int64").to_pylist()]
 
 
 async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, and let other tasks run whenever the caller has worked for TURN_S."""
+    """Yield the items, and yield to the event loop whenever the caller has worked for TURN_S."""
     until_s = time.monotonic() + TURN_S
     for item in items:
         yield item

@@ -1,4 +1,4 @@
-"""The HTTP server of the web page, and which part answers which path."""
+"""Assembles and runs the HTTP server for the live map and the console."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from cluster.config import TlsFiles
 
 BODY_BYTES = 64 << 10
 IDLE_S = 30.0
-"""A connection without a request is closed after this time."""
+"""Keep-alive timeout for idle connections."""
 
 
 def make_app(site: Site) -> web.Application:
-    """Return the application with all its paths. Parts keep their background tasks in `app.cleanup_ctx`."""
+    """Return the application with all its routes. Background tasks are registered in `app.cleanup_ctx`."""
     app = web.Application(client_max_size=BODY_BYTES)
     guard.install(app, site.config.web)
     history.install(app, site)
@@ -37,7 +37,7 @@ def make_app(site: Site) -> web.Application:
 
 @contextlib.asynccontextmanager
 async def serving(site: Site, listener: socket.socket) -> AsyncIterator[web.Application]:
-    """Serve the page on a listening socket. Raises ConfigError for a file that the settings name."""
+    """Serve the page on a listening socket within the block. Raises ConfigError if a configured file is unusable."""
     tls = site.config.web_tls
     context = None if tls is None else _tls_context(tls)
     runner = web.AppRunner(make_app(site), access_log=None, keepalive_timeout=IDLE_S, shutdown_timeout=0.25)
@@ -50,21 +50,21 @@ async def serving(site: Site, listener: socket.socket) -> AsyncIterator[web.Appl
 
 
 async def serve_for_ever(site: Site, listener: socket.socket) -> None:
-    """Set this process up as the web process, and serve until cancelled."""
+    """Configure logging and the open-file limit for the web process, and serve until cancelled."""
     logging.basicConfig(format="kittiwake web: %(message)s")
     logging.getLogger("aiohttp.server").addFilter(_is_own_fault)
-    allow_open_files()  # the usual 1,024 are fewer than web.viewers
+    allow_open_files()  # the usual limit of 1,024 is below web.viewers
     async with serving(site, listener) as app:
         await app[city.LIVE_MAP]
 
 
 def _is_own_fault(record: logging.LogRecord) -> bool:
-    """Tell whether a line of aiohttp's is worth logging: it writes a traceback for each malformed request."""
+    """Return whether to keep an aiohttp log record. Tracebacks for malformed requests and disconnects are dropped."""
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError | ConnectionError))
 
 
 def _tls_context(files: TlsFiles) -> ssl.SSLContext:
-    """Return a context that shows each new connection the certificate that the files hold then."""
+    """Return a TLS context that reloads the certificate files, if they have changed, for each new connection."""
     certificates = CertificateFiles(TlsFiles(files.certificate, files.key), "web.tls")
 
     def newest() -> ssl.SSLContext:

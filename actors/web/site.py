@@ -1,4 +1,4 @@
-"""What the parts of the web server share."""
+"""The state that all routes of the web server share."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from cluster.config import Config
 
 @dataclass
 class Site:
-    """One web page and its cluster.
-
-    connect: returns a client of the cluster for `async with`, logged in as `web.user` if the cluster has users. Raises
-             KittiwakeError while the cluster is not up. A local one takes `user`, `password` and `client_id`.
-    admin:   whom the console asks; None for the coordinator that the run file names.
-    local:   whether the cluster's data directory is on this machine. Without it there is no console.
-    demo:    what `kittiwake demo` has to say in the page's header; None outside the demo.
-    """
+    """The configuration, static files and cluster access of one web server."""
 
     config: Config
     connect: Callable[..., Client]
+    """Returns a client, logged in as `web.user` if the cluster has users. Raises KittiwakeError if it is down.
+
+    For a local cluster it also accepts `user`, `password` and `client_id`.
+    """
     local: bool = True
+    """Whether the cluster's data directory is on this machine. The console requires this."""
     admin: Admin | None = field(default=None, kw_only=True)
+    """The console's admin client. None uses the coordinator named in the run file."""
     files: PageFiles = field(default_factory=PageFiles)
     demo: dict[str, int] | None = None
+    """The status of `kittiwake demo` for the page's header, or None outside the demo."""

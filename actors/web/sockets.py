@@ -1,4 +1,4 @@
-"""The visitors' WebSockets (`GET /live`): carries questions to the portal and its frames to the browsers."""
+"""The live map's WebSockets (`GET /live`): passes queries to the Portal, and its frames to the browsers."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from cluster.errors import RefusedError
 
 MESSAGE_BYTES = 4096
 SEND_BUFFER_BYTES = 32 << 10
-"""Of each socket. By default the kernel would keep minutes of old frames for a browser that does not read."""
+"""Send buffer size per socket. The kernel's default would queue minutes of stale frames for a stalled browser."""
 GATHER_S = 0.02
-"""Readings come in bursts. A frame is made this long after the first of them."""
+"""Delay between the first reading of a burst and the frame that reports the burst."""
 REST_S = 0.23
-"""The pause after sending to all viewers, for at most four frames a second."""
+"""Pause after updating the viewers, which limits them to four frames per second."""
 STATUS_S = 10
-"""The status changes at least this often, by which browsers know that their connection lives."""
+"""Maximum interval between status frames, which browsers use as a heartbeat."""
 PING_S = 30.0
 CLOSE_S = 2.0
 CLOSE_REASON_BYTES = 123
-"""The most that RFC 6455 allows."""
+"""Maximum length of a close reason in RFC 6455."""
 
 
 class VisitorSockets:
-    """Serves the portal's viewers while `run` runs."""
+    """Serves the live map's WebSocket clients while `run` is running."""
 
     def __init__(self, site: Site, portal: Portal, recent: Recent) -> None:
         self._site = site
@@ -41,7 +41,7 @@ class VisitorSockets:
         self._due: dict[Viewer, asyncio.Event] = {}
 
     async def run(self) -> None:
-        """Keep the pictures up to date and wake the viewers who are due a frame, until cancelled."""
+        """Refresh the pictures and wake the viewers that have a pending frame, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._feed.run())
             while True:
@@ -59,8 +59,8 @@ class VisitorSockets:
                 await asyncio.sleep(GATHER_S)
 
     async def serve(self, request: web.Request) -> web.WebSocketResponse:
-        """Answer `GET /live`. A viewer that is refused finds the reason in the closing frame."""
-        # Without compression: aiohttp would deflate the same frame once for each socket.
+        """Handle `GET /live`. A refused viewer gets the reason in the close frame."""
+        # Disable compression, because aiohttp would compress the same frame again for each socket.
         websocket = web.WebSocketResponse(
             compress=False, max_msg_size=MESSAGE_BYTES, heartbeat=PING_S, writer_limit=SEND_BUFFER_BYTES
         )
@@ -76,7 +76,7 @@ class VisitorSockets:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason), CLOSE_S)
         finally:
-            # A plain close waits for ever until a browser that does not read has taken what is buffered.
+            # A graceful close would wait forever for a stalled browser to read the buffered data.
             asyncio.get_running_loop().call_later(CLOSE_S, transport.abort)
         return websocket
 

@@ -1,4 +1,4 @@
-"""The cluster's users as the web process knows them: from their file, judged by the same gate as in the cluster."""
+"""Gives the web process the cluster's users, by loading the users file into the same Gate that the cluster uses."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from cluster.users.document import UsersDocument, encode
 from cluster.users.gate import Gate
 
 AGAIN_S = 60.0
-"""Between two readings of files whose time stamps have not changed: a wrong mode may have been corrected."""
+"""Interval for rereading unchanged files, because fixing a file's mode does not change its timestamp."""
 
 
 class KnownUsers:
-    """Follows the file with the users. If it cannot be read, the last version holds; without one nobody is known."""
+    """Tracks the users file. If it becomes unreadable, the last valid version applies; without one, nobody has
+    access.
+    """
 
     def __init__(self, config: Config) -> None:
         self._reader = UsersReader(config.users_file)
@@ -28,13 +30,13 @@ class KnownUsers:
         self._reading = asyncio.Lock()
 
     async def gate(self) -> Gate:
-        """Return the gate, up to date with the file."""
+        """Return the Gate, after reloading the users file if it has changed."""
         async with self._reading:
             now_s = asyncio.get_running_loop().time()
             if (self._expected or self._path.exists()) and (self._reader.has_changed or now_s > self._again_s):
                 try:
                     self._install(await asyncio.to_thread(self._reader.read))
-                except ConfigError:  # `kittiwake up` reports the mistake
+                except ConfigError:  # `kittiwake up` reports the error
                     if self._gate.is_open:
                         self._install(UsersDocument())
                 self._again_s = now_s + AGAIN_S

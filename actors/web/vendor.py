@@ -21,11 +21,11 @@ FILES = {
     "lit-html": {"lit-html.js": "lit-html.js"},
     "uplot": {"uplot.js": "dist/uPlot.esm.js", "uplot.css": "dist/uPlot.min.css"},
 }
-"""For each library: the name of a file here, and its path in the package."""
+"""For each library, the local file names and their paths in the npm package."""
 
 
 def vendor(library: str, version: str) -> None:
-    """Fetch one version of a library with npm's client, and replace its files and its record."""
+    """Download one version of a library with `npm pack`, and update its files and its entry in package.json."""
     record = json.loads((FOLDER / "package.json").read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["npm", "pack", "--silent", f"{library}@{version}"], cwd=folder, check=True)
@@ -41,7 +41,7 @@ def vendor(library: str, version: str) -> None:
 
 
 def main() -> None:
-    """Copy the libraries that the command line names."""
+    """Vendor the libraries named on the command line."""
     for wanted in sys.argv[1:] or [""]:
         library, _, version = wanted.partition("@")
         if library not in FILES or not version:

@@ -1,10 +1,10 @@
-"""Asks an existing directory for users that do not stand in the file: a service of the city, by HTTP.
+"""The protocol of an external user directory, an HTTP service that authenticates users missing from the users file.
 
     POST {"user": "ana", "password": "...", "client_id": "ana/1", "address": "192.0.2.7"}
-    200  {"role": "district", "seconds": 3600}     may come in; the answer holds for so long
-    200  {"role": null}, or 401, 403, 404          may not
+    200  {"role": "district", "seconds": 3600}     accepted; the answer is cached for that many seconds
+    200  {"role": null}, or 401, 403, 404          rejected
 
-Everything else is no answer, and without an answer nobody comes in.
+Any other response counts as a failure of the directory, and the login is refused.
 """
 
 from __future__ import annotations
@@ -42,15 +42,14 @@ class Hook(Settings, frozen=True, omit_defaults=True):
 
 
 class DirectoryAnswer(NamedTuple):
-    """What the directory says of a login.
-
-    role:    "" for one that it refuses. seconds: for how long that holds.
-    failure: why there is no answer; "" if there is one.
-    """
+    """The directory's answer to a login."""
 
     role: str = ""
+    """The user's role, or "" if the login is rejected."""
     seconds: int = 0
+    """How long the answer may be cached."""
     failure: str = ""
+    """Why the directory gave no usable answer, or "" if it did."""
 
 
 class _Document(msgspec.Struct):
@@ -62,7 +61,7 @@ _decode = msgspec.json.Decoder(_Document).decode
 
 
 def check_hook(hook: Hook) -> None:
-    """Refuse an address that secrets must not be sent to. Raises ConfigError."""
+    """Raise ConfigError if the hook's settings are invalid, or would send passwords unencrypted to another host."""
     try:
         parts = urlsplit(hook.url)
         host, _ = parts.hostname or "", parts.port
@@ -82,12 +81,12 @@ def check_hook(hook: Hook) -> None:
 
 
 def certificates_in(text: str) -> str:
-    """Return the PEM certificates of a file without the comments around them, which `ssl` takes only in ASCII."""
+    """Return the certificates in a PEM text without the surrounding comments, which `ssl` rejects if not ASCII."""
     return "".join(f"{block}\n" for block in _CERTIFICATE.findall(text))
 
 
 def read_answer(status: int, body: bytes) -> DirectoryAnswer:
-    """Return what an answer of the service means."""
+    """Interpret the directory's HTTP response."""
     if status in REFUSALS:
         return DirectoryAnswer()
     if status != 200:

@@ -58,7 +58,7 @@ async def main():
     arguments.folder.mkdir(exist_ok=True)
     data = ("--data", arguments.data) if arguments.data else ()
     async with staying_demo("--limit", 30_000, *data) as demo, chromium() as browser:
-        await demo.said("the city goes on")
+        await demo.said("the replay continues")
         for name, (query, options) in (FOR_THE_MANUAL | (FOR_REVIEW if arguments.all else {})).items():
             await take(browser, await demo.url() + query, name, options, arguments.folder)
         print(demo.output)

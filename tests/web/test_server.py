@@ -132,12 +132,12 @@ async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_
     async with server(tmp_path) as (site, _, http), await asking(http) as bystander:
         await frame_with(bystander, "all")
         for frames, reason in (
-            (["{junk"], "1008 not a question"),
-            (["[" * 4000], "1008 not a question"),
+            (["{junk"], "1008 invalid query"),
+            (["[" * 4000], "1008 invalid query"),
             ([good.replace("}", ', "area": [2, 0, 1, 0]}')], "south <= north"),
             ([good.replace("no2", "é" * 300)], "does not offer the quantity"),
             ([" " * 5000], "1009"),
-            ([good] * 200, "10 questions a second"),
+            ([good] * 200, "10 queries per second"),
         ):
             async with http.ws_connect("/live") as websocket:
                 for frame in frames:
@@ -258,7 +258,7 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
         ("host: 0.0.0.0", "", "web.host: 0.0.0.0 is open to others and there is no TLS"),
         ("proxies: [nginx]", "", "web.proxies: 'nginx' is not an IP address"),
         ("embed: ['https://a; script-src *']", "", r"web.embed\[0\]"),
-        ("readings: {timezone: Madrid}", "", "web.readings.timezone: 'Madrid' is no time zone"),
+        ("readings: {timezone: Madrid}", "", "web.readings.timezone: 'Madrid' is not a time zone"),
         ("tls: {certificate: map, key: map}", "", "web.tls: certificate .*map"),
         ("outline: gone", "", "web.outline: .*gone: No such file"),
         ("outline: map", "<kml>", "map: no GeoJSON"),

@@ -1,13 +1,13 @@
-"""The operators' console at `/cluster`. It only reads.
+"""The operators' read-only console at `/cluster`.
 
-    key.py, access.py   who may look: the holder of the key, and users with the role `operator`
-    routes.py           the requests of the page, and which part answers each
-    watch.py            asks the coordinator once for all who look, and remembers the last hour
-    overview.py         the screens Cluster and Size, from the coordinator's documents
-    publications.py     the last publications, from the matched output
-    trying.py           the screen Try: a filter's meaning, its share of the last publications, live matches
-    why.py              the screen Why: finds a publication, and asks what became of it for one client
-    stops.py            these facts as five stops, from published to consumed
+    routes        the console's HTTP API
+    key, access   authentication, by the console key or as a user with the role `operator`
+    watch         polls the coordinator once for all open consoles, and keeps an hour of samples
+    overview      builds the Cluster and Size screens
+    publications  reads recent publications from the matched output
+    trying        the Try screen: explains a filter, and tests it on recent and live publications
+    why           the Why screen: finds a publication, and traces its delivery to one client
+    stops         presents that trace as five stages, from published to consumed
 
-The page's own files are in `page/console/`. The manual is README.md beside this file.
+The browser code is in `page/console/`. See docs/reference/web.md.
 """

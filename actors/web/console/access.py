@@ -1,8 +1,8 @@
-"""Who may use the console: whoever has its key, and users with the role `operator`.
+"""Authenticates console requests, by the console key or as a user with the role `operator`.
 
-A login returns a random token, which the page sends with each request as it would send the key. It is no cookie: a
-browser hands cookies to every port of a host, so to any other local user's server. The login is judged again whenever
-the users change, so that a user who is disabled, or loses the role or the secret, is out with the next request.
+A login returns a random token, which the page sends in a header. A cookie would leak to other local users' servers,
+because browsers send cookies to every port of a host. Logins are revalidated whenever the users change, so a user who
+is disabled, or loses the role or the secret, is locked out at the next request.
 """
 
 from __future__ import annotations
@@ -27,29 +27,31 @@ log = logging.getLogger("kittiwake")
 ROLE: Final = "operator"
 LOGIN_S = 12 * 3600.0
 LOGINS_MAX: Final = 1_000
-"""Of more logins the oldest ends."""
+"""Maximum number of active logins. Beyond it, the oldest is logged out."""
 JUDGING_MAX = 16
-"""Logins that are judged or wait for their refusal; one more is refused at once. An address has a quarter of them."""
+"""Maximum logins in progress; further ones are refused immediately. One address may use a quarter of them."""
 REFUSAL_S = 1.0
-"""Every refusal takes this long, so that its time does not tell which names exist."""
+"""Minimum duration of a refused login, so that timing does not reveal which user names exist."""
 
 
 class AccessDenied(KittiwakeError):
-    """A key, token or login that does not open the console."""
+    """The key, token or login does not grant access to the console."""
 
 
 @dataclass(slots=True)
 class OperatorLogin:
-    """A user who has logged in. ends_s: seconds since 1970. version: of the users by which it was last judged."""
+    """An operator's active login."""
 
     user: str
     request: LoginRequest
     ends_s: float
+    """When it expires, in Unix seconds."""
     version: int
+    """The version of the users against which it was last validated."""
 
 
 class Access:
-    """Judges keys and logins."""
+    """Validates the console key, logins and login tokens."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -59,11 +61,11 @@ class Access:
         self._hashing = asyncio.Lock()
 
     async def gate(self) -> Gate:
-        """Return the gate with the cluster's present users."""
+        """Return the Gate with the cluster's current users."""
         return await self._users.gate()
 
     async def admit(self, token: str) -> OperatorLogin | None:
-        """Return the login of a token, or None if it is the key. Raises AccessDenied."""
+        """Validate a token and return its login, or None if it is the console key. Raises AccessDenied."""
         key = read_key(self._config)
         if key is not None and token.isascii() and hmac.compare_digest(token, key):
             return None
@@ -80,7 +82,7 @@ class Access:
         return login
 
     async def log_in(self, user: str, password: str, address: str) -> str:
-        """Return the token of a new login. Raises AccessDenied."""
+        """Log a user in and return a new token. Raises AccessDenied."""
         gate = await self.gate()
         if gate.is_open:
             raise AccessDenied("this cluster has no users; the console opens with its key")
@@ -104,7 +106,7 @@ class Access:
         return token
 
     def log_out(self, token: str) -> None:
-        """End the login of this token, if there is one."""
+        """Invalidate a login token, if it exists."""
         self._logins.pop(token, None)
 
     async def _judge(self, gate: Gate, request: LoginRequest) -> LoggedIn:

@@ -1,4 +1,4 @@
-"""The key that opens the console: a file beside `run.json` that only the cluster's owner can read."""
+"""The console key, stored next to `run.json` in a file that only the cluster's owner can read."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ KEY_FILE = "console.key"
 
 
 def new_key(config: Config) -> str:
-    """Write a random key in place of the former one, and return it. Raises OSError."""
+    """Replace the console key with a new random one, and return it. Raises OSError."""
     key = secrets.token_urlsafe(18)
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = config.directory / f"{KEY_FILE}.new"
@@ -22,7 +22,7 @@ def new_key(config: Config) -> str:
 
 
 def read_key(config: Config) -> str | None:
-    """Return the key in force; None if there is none."""
+    """Return the current console key, or None if there is none."""
     try:
         return (config.directory / KEY_FILE).read_text(encoding="ascii").strip() or None
     except (OSError, UnicodeError):

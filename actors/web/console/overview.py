@@ -1,4 +1,4 @@
-"""The screens Cluster and Size: pure functions of the coordinator's documents."""
+"""Builds the data of the console's Cluster and Size screens from the coordinator's documents, without I/O."""
 
 from __future__ import annotations
 
@@ -22,33 +22,32 @@ LOSSES: Final = {
     "abandoned": "Unacknowledged publications abandoned in a crash",
     "output_lost": "Rows of the matched output not written, as the disk was full",
 }
-"""By the slices' counters. What `latest_per_key` replaces is no loss: the subscriber has asked for the newest alone."""
+"""Labels of the counters that mean data loss. `latest_per_key` is excluded, since the subscriber asked for it."""
 RECENT_S: Final = 60
 SLICES_SHOWN: Final = 12
 CHANGES_SHOWN: Final = 20
 
 
 class LoadSample(NamedTuple):
-    """The cluster at one moment; without values if the coordinator did not answer.
-
-    slices, use: by layer, how many slices there are, and the share of time in which the busiest one works.
-    losses:      the counters of LOSSES, by counter, slot and incarnation.
-    incarnations: of the connection points, by slot; None for one that is starting.
-    grid:        of the matchers, partitions and copies.
-    """
+    """A sample of the cluster's load and size. Its values are empty if the coordinator did not respond."""
 
     at_s: float
     publications_per_s: float | None
     notifications_per_s: float | None
     slices: Counter[str]
+    """Number of slices by layer."""
     use: dict[str, float | None]
+    """Utilisation of the busiest slice by layer."""
     losses: Counter[tuple[str, int, int]]
+    """The LOSSES counters, keyed by name, slot and incarnation."""
     incarnations: dict[int, int | None]
+    """Each connection point's incarnation by slot, or None while it starts."""
     grid: Document | None = None
+    """The matchers' partitions and copies."""
 
 
 def sample_of(status: Document | None, at_s: float) -> LoadSample:
-    """Return what is remembered of a status."""
+    """Extract a LoadSample from a status document."""
     if status is None:
         return LoadSample(at_s, None, None, Counter(), {}, Counter(), {})
     layers = status["measures"]["layers"]
@@ -56,7 +55,7 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
         (name, member["slot"], member["incarnation"]): count
         for member in status["members"]
         for name, count in member.get("counters", {}).items()
-        # Other layers count the refused publications as well.
+        # Other layers also count rejected publications, which would be counted twice.
         if count and name in LOSSES and (member["layer"] == CONNECTION_POINT or name == "output_lost")
     }
     return LoadSample(
@@ -72,7 +71,7 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
 
 
 def cluster_screen(status: Document, clients: Document | None, samples: Sequence[LoadSample], now_s: float) -> Document:
-    """Return the screen Cluster. clients: from `Admin.clients`; None if a connection point did not answer."""
+    """Return the Cluster screen. `clients` comes from `Admin.clients`, or is None if that request failed."""
     now, measures = sample_of(status, now_s), status["measures"]
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
@@ -92,7 +91,7 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
 
 
 def size_screen(samples: Sequence[LoadSample], explained: Document | None, operations: Sequence[Document]) -> Document:
-    """Return the screen Size. explained: the autoscaler's document; None without an autoscaler."""
+    """Return the Size screen. `explained` is the autoscaler's explanation, or None without an autoscaler."""
     entries = [] if explained is None else explained["decisions"]
     reasons = {one["layer"]: one for one in entries[-1]["decision"]["layers"]} if entries else {}
     told = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
@@ -145,7 +144,7 @@ def _slice_findings(status: Document) -> Iterator[Document]:
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
-    """Yield the connection points that were restarted. No counter has what was lost with them."""
+    """Yield a warning for each restarted connection point, because no counter records what was lost with it."""
     for slot, incarnation in earlier.incarnations.items():
         if incarnation is not None and now.incarnations.get(slot) not in (None, incarnation):
             missed = "Its clients without a durable session have missed what came meanwhile."
@@ -166,7 +165,7 @@ def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator
 
 
 def _layer(layer: str, status: Document) -> Document:
-    """Return a layer with its slices; of many, those that do not serve and the busiest."""
+    """Summarise a layer, with up to SLICES_SHOWN slices: first those not serving, then the busiest."""
     slices = [
         {
             "slot": member["slot"],
@@ -211,7 +210,7 @@ def _operation(operation: Document) -> Document:
 
 
 def _because(layer: Document) -> str:
-    """Return why the autoscaler changes a layer."""
+    """Return the autoscaler's reason for resizing a layer."""
     shapes = [stage["reason"] for stage in layer["stages"] if stage["name"] == "grid" and stage["blocked"] is None]
     return str(shapes[0] if shapes else layer["why_not_less" if layer["target"] > layer["size"] else "why_not_more"])
 

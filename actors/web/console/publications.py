@@ -1,4 +1,4 @@
-"""The last publications, read from the matched output, and how the page is told of one."""
+"""Reads recent publications from the matched output, and formats them for the console."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 PAGE_ROWS = 5_000
 PAGE_BYTES: Final = 8 << 20
-"""Of the rows that are read at once."""
+"""Maximum size of the rows read at once."""
 ATTRIBUTES_SHOWN: Final = 40
 VALUE_CHARACTERS: Final = 200
 
@@ -27,22 +27,27 @@ _COLUMNS: Final = ["offset", "publisher", "sequence", "time_accepted", *ATTRIBUT
 
 
 class SeenPublication(NamedTuple):
-    """A publication. What is not known of a pasted one is empty or 0. row: slot and offset in the matched output."""
+    """A publication shown in the console. For a pasted one, unknown fields are empty or 0."""
 
     attributes: Mapping[str, Value]
     publisher: str = ""
     sequence: int = 0
     accepted_us: int = 0
     row: tuple[int, int] | None = None
+    """Its slot and offset in the matched output."""
 
     def reaches(self, names: Collection[str]) -> bool:
-        """Tell whether a filter on these attributes can get it: a condition's result needs one that asks for it."""
+        """Return whether a filter on these attributes can receive it. A condition's result must be asked for by
+        name.
+        """
         if not self.publisher.startswith(PUBLISHER_PREFIX):
             return True
         return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names
 
     def shown(self, first: Collection[str] = ()) -> Document:
-        """Return it for the page, these attributes first. Numbers are text: JavaScript rounds integers beyond 2**53."""
+        """Return it as JSON, with the `first` attributes first. Numbers are strings, as JavaScript rounds above
+        2**53.
+        """
         names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {
             "attributes": [(name, _text(self.attributes[name])) for name in names],
@@ -55,7 +60,7 @@ class SeenPublication(NamedTuple):
 
 
 class Recipients(NamedTuple):
-    """For whom a publication has matched: client ids, and the cluster's ids of their subscriptions."""
+    """The client ids and cluster-wide subscription ids that a publication matched."""
 
     clients: Sequence[str]
     subscriptions: Sequence[int]
@@ -64,9 +69,13 @@ class Recipients(NamedTuple):
 async def pages_backwards(
     config: Config, before: Mapping[int, int] | None = None
 ) -> AsyncIterator[tuple[list[SeenPublication], int]]:
-    """Yield the output in pages, the newest first, each with about its size in bytes. A page is of one slot.
+    """Yield pages of the matched output, newest first, with their approximate size in bytes. Each is from one slot.
 
-    before: by slot, the offset at which an earlier search has stopped. Raises: OutputError, OSError.
+    Args:
+        before: The offset, by slot, at which an earlier search stopped.
+
+    Raises:
+        OutputError, OSError: The output cannot be read.
     """
     log = await asyncio.to_thread(open_output, config)
     if log is None:
@@ -83,7 +92,7 @@ async def pages_backwards(
 
 
 async def read_row(config: Config, slot: int, offset: int) -> tuple[SeenPublication, Recipients]:
-    """Return one row of the output. Raises KittiwakeError if it is not there."""
+    """Return the publication and recipients in one output row. Raises KittiwakeError if the row does not exist."""
     log = await asyncio.to_thread(open_output, config)
     offsets = range(offset, offset + 1)
     if log is not None and slot in log.slots():
@@ -105,7 +114,7 @@ async def _read(log: Log, slot: int, offsets: range) -> list[SeenPublication]:
 
 
 def _text(value: Value) -> str:
-    """Return a value as it is written in a filter."""
+    """Format a value as a filter literal, truncating long strings."""
     if isinstance(value, str) and len(value) > VALUE_CHARACTERS:
         return literal_text(value[:VALUE_CHARACTERS]) + "…"
     return "null" if value is None else literal_text(value)

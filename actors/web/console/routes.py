@@ -1,11 +1,11 @@
-"""The console's requests: `POST /cluster/NAME` with a JSON object, and the key or a login's token.
+"""The console's HTTP API: `POST /cluster/NAME` with a JSON body, authenticated by the key or a login token.
 
-The page sends the token as `X-Kittiwake-Token`, which leaves `Authorization` to a proxy with a login of its own. Other
-callers may send it as `Authorization: Bearer`.
+The page sends the token as `X-Kittiwake-Token`, which leaves `Authorization` free for an authenticating proxy. Other
+callers may use `Authorization: Bearer`.
 
-The page asks again when it has its answer, and only while it is visible, so nothing waits here for a slow browser.
-An error is `{"error": ...}`: status 400 for the request, 401 for the key, 503 if the cluster does not answer. With
-`X-Kittiwake-Token` a refused key has status 403, since a browser takes 401 for a refusal of the proxy's password.
+The page polls only after the previous response and while it is visible, so a slow browser causes no queueing. Errors
+are `{"error": ...}` with status 400 (bad request), 401 (bad token) or 503 (cluster unavailable). With
+`X-Kittiwake-Token`, a bad token gets 403, because a browser would take 401 as a rejection of the proxy's password.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class _Find(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Why(msgspec.Struct, forbid_unknown_fields=True):
-    """A publication, by its row in the output or as a pasted line; optionally a client and one of its subscriptions."""
+    """A Why request: a publication, as an output row or a pasted line, and optionally a client and subscription."""
 
     row: tuple[Offset, Offset] | None = None
     line: str = ""
@@ -73,7 +73,7 @@ class _Why(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def install(app: web.Application, site: Site) -> None:
-    """Add the console's paths, if the cluster's data directory is on this machine."""
+    """Add the console's routes, if the cluster's data directory is on this machine."""
     if site.local:
         console = _Console(site)
         app.cleanup_ctx.append(console.recording)
@@ -150,7 +150,7 @@ class _Console:
         raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
 
     async def _about(self, login: OperatorLogin | None) -> Document:
-        """Return what does not change while the page is open. option: what commands need to reach this cluster."""
+        """Return the console's static settings. `option` is the --config option that commands need for this cluster."""
         config, gate = self._config, await self._access.gate()
         is_alone = len(await asyncio.to_thread(running)) < 2
         return {
@@ -181,7 +181,7 @@ class _Console:
         return document
 
     async def _listen(self, request: web.Request, login: OperatorLogin | None) -> web.StreamResponse:
-        """Stream a filter's live matches as JSON lines. The subscription is that of the user who has logged in."""
+        """Stream a filter's live matches as JSON lines, subscribing as the logged-in user."""
         parsed, rule = trying.read_text((await _body(request, _Try)).text, self._config)
         client_id = f"console-{secrets.token_hex(3)}"
         if login is not None:
@@ -200,7 +200,7 @@ class _Console:
             await response.write(msgspec.json.encode(frame) + b"\n")
 
         async with self._listeners:
-            with contextlib.suppress(ConnectionError):  # the browser has left
+            with contextlib.suppress(ConnectionError):  # the browser has disconnected
                 await response.prepare(request)
                 try:
                     await trying.listen(self._site.connect(**options), parsed, rule, tell)

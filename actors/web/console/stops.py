@@ -1,7 +1,8 @@
-"""A publication's way to one client as five stops, and where it ended. A pure function of two sources.
+"""Determines how far a publication got towards one client, in five stages ("stops") from published to consumed.
 
-The row in the matched output says for whom the publication matched at the time. The connection point says where the
-notification is, as long as it remembers (`cluster/verdict.py`). A stop for which neither has evidence is `unknown`.
+There are two sources of evidence. The row in the matched output records which subscriptions matched at the time. The
+connection point reports the state of recent notifications (`cluster/verdict.py`). A stage without evidence is
+`unknown`.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 
 
 class Way(NamedTuple):
-    """How far a publication has come. stop: the last one of which something is to be said; all before it are passed."""
+    """How far a publication got. `stop` is the last stage with a known state; it has passed all earlier stages."""
 
     stop: str
     state: Literal["passed", "waiting", "ended", "unknown"]
     text: str
 
     def shown(self) -> Document:
-        """Return it for the page, with the state of each stop."""
+        """Return the JSON for the console, with the state of each stage."""
         place = STOPS.index(self.stop)
         later = "unknown" if self.state == "unknown" else "not reached"
         states = [*["passed"] * place, self.state, *[later] * (len(STOPS) - place - 1)]
@@ -35,9 +36,12 @@ class Way(NamedTuple):
 def way_of(
     publication: SeenPublication, recipients: Recipients | None, client_id: str, why: Document, client: Document | None
 ) -> Way:
-    """Return the way to one subscription of a client.
+    """Return how far a publication got towards one subscription of a client.
 
-    recipients: None without a row. why: from `Admin.why`. client: from `Admin.clients`; None if it is not there.
+    Args:
+        recipients: From the output row, or None if there is no row.
+        why: The result of `Admin.why`.
+        client: The client's entry in `Admin.clients`, or None if it is not listed.
     """
     traced = _by_trace(publication, why)
     if traced is not None:
@@ -53,13 +57,13 @@ def way_of(
 
 
 def _names(why: Document) -> set[str]:
-    """Return the attributes that the subscription's filter asks for."""
+    """Return the attribute names that the subscription's filter uses."""
     form = decode_normal(base64.b64decode(why["subscriber"]["subscription"]["normal_form"]))
     return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, Near)}
 
 
 def _without_trace(subscription: Document, client: Document | None) -> Way:
-    """Return the way of a publication that has matched, and that the connection point does not remember."""
+    """Return the progress of a publication that matched, but of which the connection point has no trace."""
     if client is None or not client["durable"] or "rule" in subscription:
         return Way("queued", "unknown", "It matched. The connection point has no record of what became of it.")
     text = "It matched and has left the durable queue, which keeps no record of that."
@@ -69,13 +73,13 @@ def _without_trace(subscription: Document, client: Document | None) -> Way:
 
 
 def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
-    """Return the way if the connection point remembers the notification."""
+    """Return the progress according to the connection point's trace, or None if it has none."""
     subscriber = why.get("subscriber") or {}
     trace, subscription = subscriber.get("notification"), subscriber.get("subscription")
     if trace is None or (subscription is not None and subscription["number"] not in trace["numbers"]):
         return None
     if publication.accepted_us not in (0, trace["taken_us"]):
-        return None  # another publication: a publisher that is restarted uses its sequences again
+        return None  # a different publication: a restarted publisher reuses its sequence numbers
     match trace["state"]:
         case "consumed":
             return Way("consumed", "passed", "The client got it, and has reported it as consumed.")
@@ -100,7 +104,7 @@ def _delay(subscriber: Document) -> str:
 
 
 def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str, why: Document) -> Way:
-    """Return the way of a publication whose row does not name this subscription."""
+    """Return the progress of a publication whose output row does not list this subscription."""
     subscription = (why.get("subscriber") or {}).get("subscription")
     is_later = subscription is not None and (subscription["asked_us"] or 0) > publication.accepted_us
     if client_id in recipients.clients:
@@ -117,7 +121,7 @@ def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str
 
 
 def _by_verdict(publication: SeenPublication, why: Document) -> Way:
-    """Return the way of a pasted publication that was not found in the output."""
+    """Return the progress of a pasted publication that was not found in the output."""
     verdict = why["delivery"] or {"code": "", "detail": ""}
     code, detail, mismatch = verdict["code"], verdict["detail"], _mismatch(why)
     if code == "rejected":
@@ -133,12 +137,12 @@ def _by_verdict(publication: SeenPublication, why: Document) -> Way:
     if code == "before_subscription":
         return Way("matched", "ended", f"It came before the subscription: {detail}.")
     if code == "under_way":
-        return Way("matched", "waiting", f"It is still under way: {detail}.")
+        return Way("matched", "waiting", f"It is still in flight: {detail}.")
     return Way("matched", "unknown", "The filter holds for it, but no delivery is remembered.")
 
 
 def _mismatch(why: Document) -> str:
-    """Return why the publication would not match now; "" if it would."""
+    """Return why the publication would not match now, or "" if it would."""
     if "subscriber" not in why:
         return "No client with this id is logged in."
     if why["subscriber"]["subscription"] is None:

@@ -1,4 +1,4 @@
-"""The screen Try: what a filter means, its share of the last publications, and what it gets live."""
+"""The console's Try screen: explains a filter, tests it on recent publications, and streams its live matches."""
 
 from __future__ import annotations
 
@@ -27,17 +27,16 @@ from cluster.language.limits import FilterLimits
 SAMPLE_ROWS: Final = 10_000
 SAMPLE_BYTES: Final = 32 << 20
 WORK_S = 2.0
-"""A costly filter is tried on fewer publications than the sample has."""
+"""Time budget for testing a filter. An expensive filter is tested on only part of the sample."""
 SHOWN: Final = 8
 LIVE_MAX = 1_000
-"""Live matches after which the subscription is closed, so that a broad filter puts no lasting load on the cluster."""
+"""The live subscription closes after this many matches, so that a broad filter cannot load the cluster for long."""
 LIVE_FRAME_S: Final = 0.25
 
 
 def read_text(text: str, config: Config) -> tuple[Filter, Query | None]:
-    """Return the filter and the rule of a subscription in text or JSON form, within this cluster's limits.
-
-    Raises: FilterError.
+    """Parse a subscription, as text or JSON, into its filter and rule under the cluster's limits. Raises
+    FilterError.
     """
     limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
     spelling, rule = read_subscription(text, limits)
@@ -54,7 +53,7 @@ def _canonical(parsed: Filter, rule: Query | None) -> str:
 
 
 async def last_publications(config: Config) -> list[SeenPublication]:
-    """Return the last SAMPLE_ROWS publications of the output, the newest first; fewer if they are large."""
+    """Return up to SAMPLE_ROWS and about SAMPLE_BYTES of the most recent publications, newest first."""
     sample: list[SeenPublication] = []
     room = SAMPLE_BYTES
     async for page, size in pages_backwards(config):
@@ -66,7 +65,7 @@ async def last_publications(config: Config) -> list[SeenPublication]:
 
 
 async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequence[SeenPublication]]]) -> Document:
-    """Return what `kittiwake check` says of a subscription's text, against the sample. Raises FilterError."""
+    """Validate a subscription and count its matches in the sample, like `kittiwake check`. Raises FilterError."""
     parsed, rule = read_text(text, config)
     names, publications = parsed.attributes, await sample()
     matching, examined, seen, until_s = [], 0, Seen(), time.monotonic() + WORK_S
@@ -95,13 +94,13 @@ async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequen
 async def listen(
     client: Client, parsed: Filter, rule: Query | None, tell: Callable[[Document], Awaitable[None]]
 ) -> None:
-    """Subscribe, and tell count and newest matches each LIVE_FRAME_S until there were LIVE_MAX, or `tell` raises."""
+    """Subscribe, and send the match count and newest matches every LIVE_FRAME_S, up to LIVE_MAX matches."""
     newest: deque[Notification] = deque(maxlen=SHOWN)
     count = 0
-    # A shared rule would define a condition in the cluster, and the console changes nothing.
+    # A shared rule would define a condition in the cluster, but the console is read-only.
     text = _canonical(parsed, None if rule is None else msgspec.structs.replace(rule, shared=False))
     async with client:
-        subscription = await client.subscribe(text, policy="drop_oldest")  # never holds a publisher up
+        subscription = await client.subscribe(text, policy="drop_oldest")  # never blocks a publisher
         while count < LIVE_MAX and not subscription.closed:
             await tell(_live_frame(count, newest, parsed.attributes))
             with contextlib.suppress(TimeoutError):

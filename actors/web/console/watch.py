@@ -1,4 +1,4 @@
-"""Asks the coordinator once for all who look at the console, and remembers the last hour."""
+"""Polls the coordinator once on behalf of all open consoles, and keeps an hour of load samples."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from cluster.errors import KittiwakeError
 T = TypeVar("T")
 
 FRESH_S = 0.9
-"""How long an answer of the coordinator is reused for all open consoles, each of which asks once a second."""
+"""How long a coordinator response is cached. Each open console polls once a second."""
 SAMPLE_S = 5.0
 SAMPLES: Final = 720
 DECISIONS: Final = 100
 
 
 class SharedAnswers:
-    """Gives everybody who asks the same within a short time the same answer, or the same error."""
+    """Coalesces identical requests, and briefly caches their result or error."""
 
     def __init__(self) -> None:
         self._answers: dict[Hashable, asyncio.Future[Any]] = {}
 
     async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
-        """Return what `ask` returns. It is called unless a call for this key runs, or ended within `keep_s`."""
+        """Return the result of `ask`, sharing a call for this key that is running or finished within `keep_s`."""
 
         def forget_later(done: asyncio.Future[T]) -> None:
             if not done.cancelled():
-                done.exception()  # all who asked may have left, and then asyncio would log it
+                done.exception()  # retrieve the exception, or asyncio logs it if all callers have gone
             done.get_loop().call_later(keep_s, self._answers.pop, key)
 
         if key not in self._answers:
@@ -44,7 +44,7 @@ class SharedAnswers:
 
 
 class ClusterWatch:
-    """The screens that the coordinator answers. Each raises KittiwakeError while it does not."""
+    """Builds the screens that need the coordinator. Each method raises KittiwakeError if it does not respond."""
 
     def __init__(self, admin: Callable[[], Admin]) -> None:
         self._admin = admin
@@ -52,7 +52,7 @@ class ClusterWatch:
         self._samples: deque[LoadSample] = deque(maxlen=SAMPLES)
 
     async def record(self) -> None:
-        """Note load and sizes each SAMPLE_S until cancelled, also while nobody looks."""
+        """Sample the load and layer sizes every SAMPLE_S until cancelled, even if no console is open."""
         while True:
             status = None
             with contextlib.suppress(KittiwakeError):
@@ -66,14 +66,14 @@ class ClusterWatch:
         return await self._answers.get("status", self._admin().status, FRESH_S)
 
     async def cluster(self) -> Document:
-        """Return the screen Cluster."""
+        """Return the data of the Cluster screen."""
         status, clients = await self.status(), None
-        with contextlib.suppress(KittiwakeError):  # the screen matters most when a connection point hangs
+        with contextlib.suppress(KittiwakeError):  # this screen must still work when a connection point hangs
             clients = await self._clients("", "waiting")
         return cluster_screen(status, clients, self._samples, time.time())
 
     async def size(self) -> Document:
-        """Return the screen Size."""
+        """Return the data of the Size screen."""
         admin, status, explained = self._admin(), await self.status(), None
         operations = await self._answers.get("operations", admin.transitions, FRESH_S)
         try:
@@ -84,12 +84,12 @@ class ClusterWatch:
         return size_screen([*self._samples, sample_of(status, time.time())], explained, operations)
 
     async def clients(self, prefix: str, order: str) -> Document:
-        """Return the screen Clients."""
+        """Return the data of the Clients screen."""
         busiest = await self._answers.get("busiest", lambda: self._admin().busiest(10), FRESH_S)
         return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
 
     async def _clients(self, prefix: str, order: str) -> Document:
-        # Each connection point goes through all its sessions for this, about 2 ms a thousand: with many, ask seldom.
+        # A connection point needs about 2 ms per 1,000 sessions to answer, so cache longer if there are many.
         status = await self.status()
         thousands = max(status["sessions"], status["durable_sessions"]) / 1000
         keep_s = FRESH_S * min(max(thousands, 2), 20)

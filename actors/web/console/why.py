@@ -1,4 +1,4 @@
-"""The screen Why: finds a publication, and asks what became of it on its way to one client."""
+"""The console's Why screen: finds a publication, and traces its delivery to one client."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
-"""A search stops after this time, and says where it can go on."""
+"""Time budget for a search, after which it returns a position to continue from."""
 COMMAND_CHARACTERS: Final = 4_000
 
 
 def pasted(line: str, config: Config) -> SeenPublication:
-    """Return the publication in a JSON object: attributes, or a line of `sub --envelope`. Raises RejectedError."""
+    """Parse a pasted JSON object: attributes, or a line from `sub --envelope`. Raises RejectedError if invalid."""
     limits = config.client_limits
     try:
         read = read_publication(io.BytesIO(line.encode()))
@@ -47,10 +47,13 @@ def pasted(line: str, config: Config) -> SeenPublication:
 
 
 async def find(text: str, before: Mapping[int, int], config: Config) -> Document:
-    """Search the output backwards for publications that match a filter, or equal a pasted one.
+    """Search the output backwards for publications that match a filter, or equal a pasted publication.
 
-    Returns: `found`; `examined`; `before`, to be passed in to search on, None at the output's beginning; `pasted`.
-    Raises:  FilterError, RejectedError for the text; OutputError.
+    The result's `before` is the position from which to continue, or None if the start of the output was reached.
+
+    Raises:
+        FilterError, RejectedError: The text is invalid.
+        OutputError: The output cannot be read.
     """
     given = pasted(text, config) if text.lstrip().startswith("{") else None
     parsed, rule = read_text(text if given is None and text.strip() else "true", config)
@@ -91,9 +94,10 @@ async def way_to(
     client_id: str,
     number: int | None,
 ) -> Document:
-    """Return the publication's way to a client, and its filter explained predicate by predicate.
+    """Return how far the publication got towards a client, and a per-predicate explanation of its filter.
 
-    number: the client's number of a subscription; None for one that has matched, else the one nearest to matching.
+    Args:
+        number: The client's subscription number. None picks one that matched, or else the closest to matching.
     """
     listed = await admin.clients(client_id, "name", 1)
     client = next((one for one in listed["clients"] if one["client_id"] == client_id), None)
@@ -126,16 +130,16 @@ async def _likeliest(
 
 
 def _distance(text: str, publication: SeenPublication, config: Config) -> tuple[float, int]:
-    """Return how many predicates keep a filter from matching, and how many of these are unknown rather than false."""
+    """Return how many predicates prevent the filter from matching, and how many of those are unknown, not false."""
     try:
         failing = read_text(text, config)[0].explain(publication.attributes).to_change()
-    except FilterError:  # cut off, or with values of the client's context
+    except FilterError:  # the text is truncated, or uses context variables
         return math.inf, 0
     return len(failing), sum(one.value is None for one in failing)
 
 
 def _command(publication: SeenPublication, subscription: int) -> str | None:
-    """Return the arguments of `kittiwake` that ask the same; None if they are too long to be copied."""
+    """Return the arguments of the equivalent `kittiwake why` command, or None if they are too long to copy."""
     attributes, publisher, sequence, _, _ = publication
     line = json.dumps({"publisher": publisher, "sequence": sequence, "attributes": attributes})
     return f"why {subscription} - <<< {shlex.quote(line)}" if len(line) <= COMMAND_CHARACTERS else None

@@ -1,12 +1,12 @@
-"""The past of each station, for the page's charts: an index in SQLite that follows the matched output.
+"""Each station's past readings, for the page's charts: an SQLite index that follows the matched output.
 
-    index.py        the SQLite file: readings, hourly sums, and how far the output was read
-    thinning.py     a span of time as at most 2,000 points
-    follower.py     fills the index with what visitors may see, and answers from it
-    sheet.py        points as CSV, and the name of that file
-    routes.py       `GET /history` and `GET /history.csv`
+    index     the SQLite file: readings, hourly aggregates, and the read position in the output
+    follower  fills the index with the readings that visitors may see, and queries it
+    thinning  downsamples a time range to at most 2,000 points
+    sheet     exports a chart as CSV
+    routes    `GET /history` and `GET /history.csv`
 
-The manual is README.md beside this file.
+See docs/reference/web.md.
 """
 
 from actors.web.history.follower import History

@@ -1,8 +1,8 @@
-"""Fills the history's index from the matched output, and answers from it.
+"""Fills the history index from the matched output, and answers queries from it.
 
-The output's files know no permissions, so only what the page's user may receive is taken in. Each permission has an
-index file of its own. A narrower one therefore shows nothing that a wider one let in, and a change that is undone
-loses no hours that the output has forgotten meanwhile.
+The output files have no permissions, so only readings that the web user may receive are indexed. Each permission has
+its own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
+restores hours that the output has since deleted.
 """
 
 from __future__ import annotations
@@ -41,26 +41,27 @@ log = logging.getLogger("kittiwake")
 FOLDER: Final = "history"
 LOOK_S = 1.0
 STEP_ROWS = 50_000
-"""Rows of one slot that are read before the other slots have their turn."""
+"""Rows read from one slot before moving on to the next slot."""
 RECENT_MAX: Final = 300
-"""Readings of one station that `recent` returns before it takes hourly means: a day of one every five minutes."""
+"""Maximum readings per station that `recent` returns before it switches to hourly means: a day at 5-minute steps."""
 STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
-"""Sums of larger values would overflow."""
+"""Larger values are skipped, because their sums could overflow."""
 EARLIEST_S: Final = -5_364_662_400
-"""The year 1800."""
+"""Readings before the year 1800 are skipped."""
 
 _COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
 _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class History:
-    """The history of these quantities. filling: whether much of the output is still to be read."""
+    """The stored history of the given quantities."""
 
     def __init__(self, config: Config, quantities: Collection[str]) -> None:
         self.quantities = frozenset(quantities)
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
+        """Whether the index is still catching up with the output."""
         self._config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self._users = KnownUsers(config)
@@ -68,10 +69,10 @@ class History:
         self._reader = ThreadPoolExecutor(1, "history")
         self._warning = ""
 
-    # Answering ---------------------------------------------------------------------------------------------------
+    # Queries -----------------------------------------------------------------------------------------------------
 
     async def chart(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> Chart:
-        """Return a station's readings of so many days; see `chart_of`. Raises sqlite3.Error."""
+        """Return a chart of a station's readings over `days` days; see `chart_of`. Raises sqlite3.Error."""
         chart = await self._read(lambda index: chart_of(index, station, quantity, days, until_ms, self.zone))
         return chart or Chart(0, [])
 
@@ -80,7 +81,7 @@ class History:
         return await self.recent(quantity, 0)
 
     async def recent(self, quantity: str, seconds: float) -> list[Reading]:
-        """Return each station's last readings, see `HistoryIndex.recent`; none if the index cannot be read."""
+        """Return each station's recent readings (see `HistoryIndex.recent`), or none if the index is unreadable."""
         try:
             return await self._read(lambda index: index.recent(quantity, round(seconds * 1000) or 1, RECENT_MAX)) or []
         except sqlite3.Error as error:
@@ -94,7 +95,7 @@ class History:
         return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query)
 
     async def _permission(self) -> Permission | None:
-        """Return what visitors may see; None if there is no output, or the page's user is missing or disabled."""
+        """Return the web user's permission, or None if there is no output or that user is missing or disabled."""
         if self._config.output.path is None:
             return None
         return (await self._users.gate()).permission(self._config.web.user)
@@ -107,7 +108,7 @@ class History:
     # Filling -----------------------------------------------------------------------------------------------------
 
     async def follow(self) -> None:
-        """Keep the index up to date until cancelled. A failure is logged once, and tried again."""
+        """Keep the index up to date until cancelled. Failures are logged once and retried."""
         while True:
             try:
                 await self.catch_up()
@@ -116,7 +117,7 @@ class History:
             await asyncio.sleep(LOOK_S)
 
     async def catch_up(self) -> None:
-        """Add all that the output has committed. Raises: OutputError, OSError, sqlite3.Error."""
+        """Index everything committed to the output. Raises OutputError, OSError or sqlite3.Error."""
         while (permission := await self._permission()) is not None:
             output = await asyncio.to_thread(open_output, self._config)
             path = self._path(permission)
@@ -126,18 +127,18 @@ class History:
             except sqlite3.DatabaseError as error:
                 if error.sqlite_errorcode & 0xFF not in _DAMAGED:
                     raise
-                self._warn(f"is damaged and is filled anew; its file is kept as {path.replace(f'{path}.damaged')}")
+                self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
         self.filling = False
 
     def close(self) -> None:
-        """End the thread that answers."""
+        """Stop the query thread."""
         self._reader.shutdown(cancel_futures=True)
 
     async def _step(self, output: Log, path: Path, permission: Permission) -> bool:
-        """Add the next rows of each slot; return whether there are more."""
+        """Index the next rows of each slot, and return whether more remain."""
         if path != self._prepared or not path.exists():
-            # On the reader's thread, so that no query meets a file without tables.
+            # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self.quantities)
             self._prepared = path
         positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
@@ -170,14 +171,14 @@ class History:
     async def _gather(
         self, table: pa.Table, permission: Permission, found: defaultdict[tuple[str, str], NewReadings]
     ) -> None:
-        """Put the table's readings that visitors may see into `found`, by station and quantity."""
+        """Add the table's readings that visitors may see to `found`, by station and quantity."""
         accepted, published = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, published, strict=True)
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):
             if self.quantities.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
-                continue  # the result of a defined condition, which repeats a reading or sums readings up
+                continue  # a condition's result, which repeats or aggregates other readings
             if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
                 continue
             for reading in readings_of(attributes, self._columns, accepted_us / 1e6, published_us / 1e6 or None):
@@ -202,7 +203,7 @@ def _run(path: Path, query: Callable[[HistoryIndex], T]) -> T:
 
 
 def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
-    """Return the offset at which to go on: 0 if the output was deleted and has begun anew since the position."""
+    """Return the offset at which to resume reading a slot, or 0 if the output was deleted and recreated since."""
     if position is None or position.next > output.manifest(slot).next:
         return 0
     read_last = output.segments(slot, position.next - 1, position.next)
@@ -210,6 +211,6 @@ def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
 
 
 def _has_number(table: pa.Table, names: frozenset[str]) -> bool:
-    """Tell whether some row may have a number under one of these names; far cheaper than looking at each row."""
+    """Return whether any row may have a numeric attribute with one of these names, without scanning the rows."""
     chunks = [*table["numbers"].chunks, *table["integers"].chunks]
     return any(not names.isdisjoint(chunk.keys.unique().to_pylist()) for chunk in chunks)

@@ -1,8 +1,8 @@
-"""The history's SQLite file. Times are milliseconds since 1970. All calls block.
+"""The history's SQLite file. Times are Unix milliseconds, and all calls block.
 
-Adding is idempotent: a reading replaces the one of the same station, quantity and time, and an hour is summed up anew
-from its readings. The position in the output is saved in the same transaction. So a crash loses and doubles
-nothing, and neither does a second replay of the same file.
+Adding is idempotent: a reading replaces any with the same station, quantity and time, and its hour is aggregated again.
+The read position in the output is saved in the same transaction. Neither a crash nor a second replay of the same file
+loses or duplicates readings.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FORMAT: Final = 1
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
-"""Pairs of station and quantity. Readings of further ones are left out."""
+"""Maximum number of (station, quantity) pairs. Readings of further pairs are skipped."""
 
 _SCHEMA: Final = f"""
 pragma journal_mode = wal;
@@ -38,7 +38,7 @@ pragma user_version = {FORMAT};
 commit;
 """
 
-# An hour whose single readings were removed for their age is not replaced by the sum of fewer, late ones.
+# If an hour's raw readings have expired, a few late readings must not overwrite its aggregate.
 _SUM_UP_HOUR: Final = f"""
 insert into hour select ?1, ?2, count(*), min(value), total(value), max(value)
 from reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
@@ -48,14 +48,14 @@ where excluded.n >= hour.n
 
 
 class OutputPosition(NamedTuple):
-    """How far a slot of the output was read. accepted_us: the latest acceptance time in the segments read last."""
+    """The read position in one output slot. `accepted_us` is the latest acceptance time in the last segments read."""
 
     next: int
     accepted_us: int
 
 
 class Point(NamedTuple):
-    """A reading, or the mean, least and greatest of the readings in a period that ends at this time."""
+    """A single reading, or the mean, minimum and maximum over a period that ends at `time_ms`."""
 
     time_ms: int
     value: float
@@ -65,19 +65,19 @@ class Point(NamedTuple):
 
 @dataclass(slots=True)
 class NewReadings:
-    """Readings of one station and quantity that are to be added. values: by time."""
+    """Readings of one station and quantity to add to the index. `values` is keyed by time in milliseconds."""
 
     place: tuple[float | None, float | None] = (None, None)
     values: dict[int, float] = field(default_factory=dict)
 
 
 def hour_end(time_ms: int) -> int:
-    """Return the end of a reading's hour. A reading of 14:00 sharp belongs to the hour before."""
+    """Return the end of the hour that contains this time. Exactly 14:00 belongs to the hour ending at 14:00."""
     return -(-time_ms // HOUR_MS) * HOUR_MS
 
 
 def prepare(path: Path, quantities: Collection[str]) -> None:
-    """Create the file if it is missing. If a quantity is new to it, have the output read again from its beginning."""
+    """Create the file if it is missing. If a quantity is new, reset the read positions to index the output again."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
         _check_format(database, path)
@@ -90,7 +90,7 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
 
 @contextlib.contextmanager
 def transaction(path: Path, *, writes: bool = False) -> Iterator[HistoryIndex]:
-    """Open a prepared file for one transaction. Raises sqlite3.Error."""
+    """Open a prepared index file for one transaction. Raises sqlite3.Error."""
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
@@ -105,25 +105,25 @@ def _check_format(database: sqlite3.Connection, path: Path) -> None:
 
 
 class HistoryIndex:
-    """The statements on an open file. A span of time excludes `after_ms` and includes `until_ms`."""
+    """Queries and updates on an open index. A time range excludes `after_ms` and includes `until_ms`."""
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
         self._execute_many = database.executemany
 
     def positions(self) -> dict[int, OutputPosition]:
-        """Return how far each slot was read."""
+        """Return the read position of each output slot."""
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
     def advance(self, slot: int, position: OutputPosition) -> None:
-        """Save that all readings of a slot before this position were added."""
+        """Save a slot's read position, after all readings before it have been added."""
         self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def add(self, readings: Mapping[tuple[str, str], NewReadings], raw_days: int) -> int:
-        """Add readings, given by station and quantity; return how many were left out for SERIES_MAX.
+        """Add readings by station and quantity, and return how many were skipped because of SERIES_MAX.
 
-        Single readings that lie more than `raw_days` before the added ones of their series are removed. The wall clock
-        does not count, or a replay of an earlier year would be removed as it comes.
+        Raw readings more than `raw_days` older than the added ones in their series are deleted. The wall clock is not
+        used, because a replay of an earlier year would then expire immediately.
         """
         left_out = 0
         for (station, quantity), new in readings.items():
@@ -147,7 +147,7 @@ class HistoryIndex:
         return self._execute("insert into series (station, quantity) values (?, ?)", (station, quantity)).lastrowid
 
     def series(self, station: str, quantity: str) -> int | None:
-        """Return the number of a station's series of one quantity; None if it has no reading."""
+        """Return the id of the series for a station and quantity, or None if it has no readings."""
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
 
     def newest_ms(self, series: int) -> int:
@@ -155,30 +155,33 @@ class HistoryIndex:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
-        """Tell whether the hours that a span touches have at most so many readings, and none was removed."""
+        """Return whether the hours overlapping a range still have all their raw readings, and at most `most` of
+        them.
+        """
         span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
         within = "where series = ? and time > ? and time <= ?"
         count = self._integer(f"select sum(n) from hour {within}", *span) or 0
         return count <= most and count == self._integer(f"select count(*) from reading {within}", *span)
 
     def readings(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
-        """Return the single readings of a span, the oldest first."""
+        """Return the raw readings in a time range, oldest first."""
         return self._points("time, value, value, value from reading", series, after_ms, until_ms)
 
     def hours(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
-        """Return the hours that end within a span, the oldest first."""
+        """Return the hourly aggregates that end within a time range, oldest first."""
         return self._points("time, sum / n, low, high from hour", series, after_ms, until_ms)
 
     def period(self, series: int, after_ms: int, until_ms: int) -> Point | None:
-        """Return the hours that end within a span as one point, with the mean of their means; None without any."""
+        """Aggregate the hours that end within a range into one point (the mean of their means), or return None."""
         statement = "select avg(sum / n), min(low), max(high) from hour where series = ? and time > ? and time <= ?"
         mean, low, high = self._execute(statement, (series, after_ms, until_ms)).fetchone()
         return None if mean is None else Point(until_ms, mean, low, high)
 
     def recent(self, quantity: str, span_ms: int, most: int) -> list[Reading]:
-        """Return each station's readings of so long before its newest one, each station's oldest first.
+        """Return each station's readings in the `span_ms` before its newest one, oldest first.
 
-        A station with more than `most` of them gives the means of its completed hours, and its newest reading.
+        For a station with more than `most` such readings, return the means of its completed hours and its newest
+        reading.
         """
         found = []
         stations = self._execute("select id, station, lat, lon from series where quantity = ?", (quantity,))

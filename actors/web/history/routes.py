@@ -1,4 +1,4 @@
-"""`GET /history` and `GET /history.csv`: a station's readings of one quantity, as JSON or as a file."""
+"""`GET /history` and `GET /history.csv`: a station's readings of one quantity, as JSON or CSV."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from cluster.readings.limits import load_limits
 
 HISTORY = web.AppKey("history", History)
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
-"""Requests that wait for the index; one more is refused."""
+"""Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
 
 
 class ChartRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The query of a request. until: the end of the days, seconds since 1970; None for the newest reading."""
+    """The query parameters of a history request. `until` is in Unix seconds; None means the newest reading."""
 
     station: Annotated[str, Meta(max_length=STATION_CHARACTERS)]
     quantity: str
@@ -36,9 +36,9 @@ class ChartRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def install(app: web.Application, site: Site) -> None:
-    """Add the paths, and fill the index while the application runs. Other parts find it as `app[HISTORY]`."""
+    """Add the history routes, and keep the index filled while the application runs. Sets `app[HISTORY]`."""
     config = site.config
-    if not site.local:  # the users' file is not here either, so it is unknown what visitors may see
+    if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
     quantities = config.web.quantities or [limit.quantity for limit in load_limits(config.web.limits).limits]
     history = app[HISTORY] = History(config, quantities)

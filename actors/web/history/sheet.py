@@ -1,4 +1,4 @@
-"""A chart as a CSV file that is safe to open in a spreadsheet, whatever a publisher has called its station."""
+"""Exports a chart as CSV, escaped so that a station's name cannot inject a spreadsheet formula."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from actors.web.history.thinning import Chart
 
 PERIODS = {0: "reading", 3_600: "hour", 86_400: "day"}
 NAME_CHARACTERS = 24
-"""Of station and quantity in a file's name. With four bytes a character the name stays below 255 bytes."""
+"""Maximum characters of the station and of the quantity in a file name, which keeps it under 255 bytes."""
 
-# Spreadsheets in many locales split at semicolons, and then ignore the quotes: a cell may begin behind any separator.
+# In many locales spreadsheets split at semicolons and ignore the quotes, so a cell can start after any separator.
 _FORMULA = re.compile(r"""(^|[;,])(?=[\s"]*[-=+@－＝＋＠])""")
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
 
 def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo) -> bytes:
-    """Return the file: UTF-8 with a byte order mark, by which Excel knows the encoding."""
+    """Return the chart as UTF-8 CSV, with a byte order mark so that Excel detects the encoding."""
     text = io.StringIO()
     writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
     writer.writerow(["station", "quantity", "time", "period", "value", "low", "high"])
@@ -33,12 +33,12 @@ def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo) -> bytes:
 
 
 def text_cell(text: str) -> str:
-    """Return text with an apostrophe wherever a spreadsheet could see a formula, and spaces for control characters."""
+    """Insert an apostrophe wherever a spreadsheet could see a formula, and replace control characters with spaces."""
     return _FORMULA.sub(r"\1'", _CONTROLS.sub(" ", text))
 
 
 def attachment(station: str, quantity: str, days: int) -> str:
-    """Return the header `Content-Disposition`, with a name of letters, digits and hyphens (RFC 6266)."""
+    """Return the `Content-Disposition` header (RFC 6266), with a file name of letters, digits and hyphens."""
     name = f"{_words(station)}-{_words(quantity)}-{days}d.csv"
     unaccented = "".join(one for one in unicodedata.normalize("NFD", name) if not unicodedata.combining(one))
     plain = re.sub(r"[^A-Za-z0-9.-]", "_", unaccented)

@@ -1,4 +1,4 @@
-"""A span of time as at most POINTS_MAX points: single readings if they fit, else hours, else days."""
+"""Downsamples a time range to at most POINTS_MAX points: raw readings if they fit, otherwise hours or days."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ DAYS_MAX: Final = POINTS_MAX
 
 
 class Chart(NamedTuple):
-    """step_s: the period that each point sums up, 3600 or 86400; 0 for single readings."""
+    """The points of a chart. `step_s` is the period of each point (3600 or 86400), or 0 for raw readings."""
 
     step_s: int
     points: list[Point]
 
 
 def chart_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None, zone: tzinfo) -> Chart:
-    """Return the points of so many days. until_ms: their end; None for the station's newest reading.
+    """Return the chart for the `days` days up to `until_ms`, or up to the station's newest reading if that is None.
 
-    Days run from midnight to midnight in the time zone.
+    Daily points run from midnight to midnight in the given time zone.
     """
     series = index.series(station, quantity)
     if series is None:
@@ -39,7 +39,7 @@ def chart_of(index: HistoryIndex, station: str, quantity: str, days: int, until_
 
 
 def _midnights(until_ms: int, days: int, zone: tzinfo) -> list[int]:
-    """Return the bounds of so many days, of which the last one holds this time."""
+    """Return the midnights that bound `days` days, the last of which contains `until_ms`."""
     last = datetime.fromtimestamp((until_ms - 1) / 1000, zone).date()
     dates = (last + timedelta(offset) for offset in range(1 - days, 2))
     return [round(datetime.combine(date, time(), zone).timestamp()) * 1000 for date in dates]

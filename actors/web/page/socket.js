@@ -1,10 +1,10 @@
-// A WebSocket for JSON frames that reconnects for ever.
+// A WebSocket for JSON frames that reconnects indefinitely.
 
 const FIRST_DELAY_MS = 500;
 const LONGEST_DELAY_MS = 10_000;
 
 /**
- * Connect to a path beside the page. Returns a function that sends a frame, or drops it while there is no connection.
+ * Connect to a path relative to the page. Returns a send function, which drops frames while disconnected.
  * @param {string} path
  * @param {object} listener
  * @param {() => void} listener.opened called for each new connection
@@ -42,7 +42,7 @@ export function keepConnected(path, { opened, received, closed, silenceMs }) {
     clearTimeout(watchdog);
     socket.onopen = socket.onclose = socket.onmessage = null;
     socket.close();
-    // Half of the delay is random, so that the browsers of a restarted server do not all return at once.
+    // Add jitter, so that browsers do not all reconnect at once after a server restart.
     setTimeout(connect, (delayMs * (1 + Math.random())) / 2);
     delayMs = Math.min(2 * delayMs, LONGEST_DELAY_MS);
     closed(reason);

@@ -1,11 +1,11 @@
-"""What visitors of the web page see, without sockets or a clock. `actors/web/` runs it.
+"""The state of the live map, without sockets or a clock. `actors/web/sockets.py` drives it.
 
-    question    what a visitor asks for, and the filter of its subscription
-    series      one quantity at one station: the newest reading, running means, when a limit was crossed
+    query       a visitor's choice of quantity and area, and its subscription filter
+    series      one quantity at one station: the newest reading, running means and limit crossings
     stations    all series of one quantity
-    city_clock  the time of their newest reading, despite sensors with a wrong clock
-    picture     the answer to one question, as frames
-    viewers     who looks at which picture, and which frames each viewer is due
+    city_clock  the map's current time, robust against sensors with a wrong clock
+    picture     the stations that match one query, encoded as frames
+    viewers     the connected viewers, their pictures and their pending frames
 
-A reading changes a series; `Portal.refresh` carries the change to the pictures that cover its station.
+A reading updates a series, and `Portal.refresh` propagates the change to the pictures that contain the station.
 """

@@ -1,8 +1,8 @@
-"""The time of a quantity's newest reading, which one sensor with a wrong clock cannot move.
+"""The map's current time for one quantity: the time of its newest reading, ignoring sensors with a wrong clock.
 
-The clock follows the readings forward. A station dissents when its series starts again far behind the clock, or when
-its reading is far ahead of both the clock and the cluster's own time. That is a wrong clock if few stations do it, and
-a replay that starts again if most do. So the clock jumps only when more stations agree on another time than on its own.
+The clock advances with the readings. A station *dissents* if its series restarts far behind the clock, or if its
+reading is far ahead of both the clock and the cluster's time. A few dissenters mean wrong sensor clocks, and a majority
+means a restarted replay. The clock therefore jumps only if more stations agree on another time than on the current one.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from collections.abc import Mapping
 from actors.web.portal.series import HOUR_S, RESTART_S, StationSeries
 
 CURRENT_S = 24 * HOUR_S
-"""Readings that are at most this far apart agree on the time."""
+"""Two readings agree on the time if they are at most this far apart."""
 
 
 class CityClock:
-    """The clock of the stations in `series`, which the caller changes."""
+    """Tracks the current time of the stations in `series`, a mapping that the caller updates."""
 
     def __init__(self, series: Mapping[str, StationSeries]) -> None:
         self.time_s: float | None = None
-        """The time that the map shows, in seconds; None before the first reading."""
+        """The time that the map shows, in Unix seconds. None before the first reading."""
         self._series = series
         self._dissenters: set[str] = set()
 
     def take(self, series: StationSeries, accepted_s: float, *, started_again: bool) -> None:
-        """Follow a station's new newest reading, which the cluster accepted at `accepted_s`."""
+        """Update the clock with a station's newest reading, which the cluster accepted at `accepted_s`."""
         time_s = series.newest.time_s
         clock_s = time_s if self.time_s is None else self.time_s
         may_be_right = started_again or series.name in self._dissenters or clock_s > accepted_s + CURRENT_S
@@ -37,7 +37,7 @@ class CityClock:
             self.time_s = max(clock_s, time_s)
 
     def vote(self) -> None:
-        """Jump to the dissenters' time if they are the majority. Only stations with an open subscription vote."""
+        """Jump to the dissenters' time if they are the majority. Only stations with live readings vote."""
         if not self._dissenters or self.time_s is None:
             return
         times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}

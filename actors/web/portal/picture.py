@@ -1,10 +1,10 @@
-"""The answer to one question, as JSON frames that are encoded once for all its viewers.
+"""A picture is the set of stations that match one map query. Its JSON frames are encoded once for all its viewers.
 
     {"picture": 12, "clock": S, "all": [ROW, ...], "others": [[NAME, LAT, LON], ...], "note": null}
     {"picture": 12, "clock": S, "new": [ROW, ...], "gone": [NAME, ...]}
 
-ROW is a `StationRow`; `others` are stations that measure other quantities only. A picture keeps nothing but its last
-change. A viewer who has missed more gets `all`, so a slow browser needs no queue.
+ROW is a `StationRow`, and `others` lists the stations that measure only other quantities. Only the latest delta is
+kept. A viewer that is further behind gets the `all` frame, so a slow browser needs no queue.
 """
 
 from __future__ import annotations
@@ -19,21 +19,18 @@ from actors.web.portal.stations import Stations
 
 
 class Picture:
-    """The stations of one question.
-
-    city:    the stations of each quantity.
-    whole:   whether it may be shown: its subscription has brought all valid readings, or cannot bring any.
-    refused: the cluster has not accepted its subscription.
-    version: counts its changes. wanted_ms: when it last had a viewer.
-    """
+    """The stations that match one map query. `city` holds the stations of every quantity."""
 
     def __init__(self, number: int, question: MapQuestion, city: Mapping[str, Stations], now_ms: int) -> None:
         self.number = number
         self.question = question
         self.whole = False
+        """Whether it is ready to be shown: its subscription has delivered all retained readings, or has failed."""
         self.refused = False
+        """Whether the cluster refused its subscription."""
         self.version = 0
         self.wanted_ms = now_ms
+        """When it last had a viewer."""
         self._city = city
         self._stations = city[question.quantity]
         self._rows: dict[str, StationRow] = {}
@@ -43,12 +40,12 @@ class Picture:
         self.update(self._stations.rows)
 
     def resend(self) -> None:
-        """Have all viewers get the whole picture again, with `others` as they are then."""
+        """Make all viewers receive a full frame again, with an up-to-date `others` list."""
         self.version += 1
         self._all_frame = self._new_frame = None
 
     def update(self, changes: Mapping[str, StationRow | None]) -> None:
-        """Apply what `Stations.take_changes` has returned."""
+        """Apply the changes returned by `Stations.take_changes`."""
         new, gone = [], []
         for name, row in changes.items():
             if row is not None and self.question.covers(row.latitude, row.longitude):
@@ -64,7 +61,7 @@ class Picture:
             self._note = note
 
     def frame_after(self, version: int | None) -> bytes:
-        """Return the frame that brings a viewer from an earlier version to the present one; None for a newcomer."""
+        """Return the frame that updates a viewer from `version` to the current one. Pass None for a new viewer."""
         if version == self.version - 1 and self._new_frame is not None:
             return self._new_frame
         if self._all_frame is None:

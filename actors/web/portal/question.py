@@ -1,7 +1,7 @@
-"""What a visitor asks for: a quantity in an area. Visitors with equal questions share one subscription.
+"""A visitor's map query: a quantity in an area. Visitors with equal queries share one subscription.
 
-The visitor's limit is no part of the question. A filter such as `no2 > 40` would report a station that rises above 40
-but never one that falls below it, so the old mark would stay on the map. The browser applies the limit.
+The browser applies the visitor's limit. A filter such as `no2 > 40` would report a station that rises above 40 but not
+one that falls below it, which would leave a stale marker on the map.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import NamedTuple
 from cluster.language import F
 
 SMALLEST_SPAN = 2.0**-7
-"""In degrees, about 900 m. Smaller areas are widened like one of this size."""
+"""Minimum area size for `Area.widened`, in degrees (about 900 m)."""
 
 
 class Area(NamedTuple):
-    """A box in degrees, edges included."""
+    """A bounding box in degrees, including its edges."""
 
     south: float
     west: float
@@ -24,18 +24,18 @@ class Area(NamedTuple):
     east: float
 
     def check(self) -> None:
-        """Raise ValueError unless this is a box on the earth."""
+        """Raise ValueError unless the coordinates are in range and in order."""
         if not (-90 <= self.south <= self.north <= 90 and -180 <= self.west <= self.east <= 180):
             raise ValueError("an area is south, west, north, east in degrees, with south <= north and west <= east")
 
     def contains(self, latitude: float | None, longitude: float | None) -> bool:
-        """Tell whether a place lies in the box; an unknown place does not."""
+        """Return whether a position is inside the box. An unknown position is not."""
         if latitude is None or longitude is None:
             return False
         return self.south <= latitude <= self.north and self.west <= longitude <= self.east
 
     def widened(self) -> Area:
-        """Return the box with its edges moved out to a grid of about half its size, so that similar boxes are equal."""
+        """Expand the box to a grid of about half its size, so that similar boxes become equal."""
         span = max(self.north - self.south, self.east - self.west, SMALLEST_SPAN)
         cell = 2.0 ** (math.floor(math.log2(span)) - 1)
         return Area(
@@ -47,16 +47,16 @@ class Area(NamedTuple):
 
 
 class MapQuestion(NamedTuple):
-    """A quantity in an area; None is everywhere."""
+    """A quantity and an area to show on the map. An area of None means everywhere."""
 
     quantity: str
     area: Area | None = None
 
     def covers(self, latitude: float | None, longitude: float | None) -> bool:
-        """Tell whether a station at this place belongs to the answer."""
+        """Return whether a station at this position is inside the query's area."""
         return self.area is None or self.area.contains(latitude, longitude)
 
     def filter(self, latitude: str, longitude: str) -> str:
-        """Return the subscription's filter, given the names of the attributes that hold the place."""
+        """Return the subscription filter, given the names of the latitude and longitude attributes."""
         measured = F[self.quantity].is_number()
         return str(measured if self.area is None else measured & F.within(latitude, longitude, *self.area))

@@ -1,10 +1,11 @@
-"""One quantity at one station: its newest reading, its running means, and when they crossed a limit.
+"""One quantity at one station: its newest reading, its running means, and their limit crossings.
 
-The same reading may come live, as a valid publication of each new subscription, and from the history. It counts once.
+A reading may arrive live, as a retained publication for each new subscription, and from the history. It is counted
+once.
 
-The newest reading is the one with the latest time of its own, so a late one does not undo a newer one. There is one
-exception: a much older reading from another run of a publisher starts the series again. Without it, a replay that
-starts in January a second time would never get past last December.
+The newest reading is the one with the latest timestamp, so a late arrival does not replace it. The exception is a much
+older reading from a different publisher instance, which restarts the series. Otherwise a replay that starts over in
+January would stay stuck at the previous December.
 
 A running mean is the mean of hourly means, as in Directive 2008/50/EC, annex XI. An hour includes its end.
 """
@@ -19,18 +20,18 @@ import msgspec
 
 HOUR_S = 3600
 ALARM_HOURS = 24
-"""How far back crossings of a limit are listed."""
+"""How far back limit crossings are listed."""
 KEPT_HOURS = ALARM_HOURS + 24
-"""The oldest crossing needs the mean of the 24 hours before it."""
+"""Hours of data kept: the oldest crossing needs the mean of the 24 hours before it."""
 RESTART_S = 3 * HOUR_S
-"""A reading of another publisher that is older than the newest by more than this starts the series again."""
+"""A reading from a different publisher restarts the series if it is this much older than the newest reading."""
 
 HoursNeeded = Mapping[int, int]
-"""For a mean over so many hours: how many of them must have a value."""
+"""For each averaging period in hours, the minimum number of hours that must have data."""
 
 
 class Measurement(NamedTuple):
-    """A reading without its station and quantity. time_s: its own time, in seconds since 1970."""
+    """A reading without its station and quantity. `time_s` is its own timestamp, in Unix seconds."""
 
     time_s: float
     value: float
@@ -39,20 +40,21 @@ class Measurement(NamedTuple):
 
 
 class StationRow(NamedTuple):
-    """A station as browsers get it. interval_s: the usual time between readings. A mean of too few hours is None."""
+    """A station's state as sent to browsers. A mean is None if too few hours have data."""
 
     name: str
     latitude: float | None
     longitude: float | None
     time_s: float
     interval_s: int
+    """The average time between readings."""
     value: float
     mean_8_hours: float | None
     mean_24_hours: float | None
 
 
 class Crossing(NamedTuple):
-    """A station's mean rose above a limit (`entered`), or fell back to it or below."""
+    """The moment when a station's mean rose above a limit (`entered`), or fell back to or below it."""
 
     time_s: float
     station: str
@@ -61,7 +63,7 @@ class Crossing(NamedTuple):
 
 
 class _Hour(msgspec.Struct, gc=False):
-    """The readings of one clock hour, with the times of the first and the last."""
+    """The count and sum of one clock hour's readings, with the first and last timestamp."""
 
     count: int
     total: float
@@ -70,11 +72,7 @@ class _Hour(msgspec.Struct, gc=False):
 
 
 class StationSeries:
-    """The last KEPT_HOURS hours of one quantity at one station.
-
-    publisher: id and instance of who published the newest reading. None if it is from the history, or if no
-               subscription covers the station any more; only then may the history replace it.
-    """
+    """The last KEPT_HOURS hours of one quantity at one station."""
 
     __slots__ = ("_accepted_s", "_hours", "name", "newest", "publisher")
 
@@ -82,17 +80,22 @@ class StationSeries:
         self.name = name
         self.newest = first
         self.publisher: tuple[str, int] | None = None
+        """The id and instance of the newest reading's publisher.
+
+        None if that reading came from the history, or if no subscription covers the station any more. Only then may the
+        history replace it.
+        """
         self._accepted_s = 0.0
         self._hours: dict[int, _Hour] = {}
         _add(self._hours, first)
 
     def take(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
-        """Take a reading from a subscription. accepted_s: when the cluster took it in."""
+        """Add a live reading, which the cluster accepted at `accepted_s`."""
         behind_s = self.newest.time_s - reading.time_s
         came_later = accepted_s >= self._accepted_s
         if publisher != self.publisher and abs(behind_s) > RESTART_S:
             if behind_s < 0 and not came_later:
-                return  # a valid publication from before the series started again
+                return  # a retained publication from before the series restarted
             if behind_s > 0 and came_later:
                 self._hours.clear()
                 behind_s = -math.inf
@@ -105,7 +108,7 @@ class StationSeries:
             self._forget_old_hours()
 
     def fill(self, readings: Sequence[Measurement]) -> None:
-        """Take readings from the history, oldest first. They replace each hour of which they have more."""
+        """Merge readings from the history, oldest first. They replace an hour if they hold more readings for it."""
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
             _add(self._hours, self.newest)
@@ -120,14 +123,14 @@ class StationSeries:
         self._forget_old_hours()
 
     def row(self, needed: HoursNeeded) -> StationRow:
-        """Return the station as browsers get it."""
+        """Return the station's state for browsers."""
         time_s, value, latitude, longitude = self.newest
         last = _hour_of(time_s)
         means = self._mean(last, 8, needed), self._mean(last, 24, needed)
         return StationRow(self.name, latitude, longitude, time_s, self._interval_s(), value, *means)
 
     def crossings(self, limit: float, hours: int, needed: HoursNeeded, until_s: float) -> Iterator[Crossing]:
-        """Yield, oldest first, when the mean of so many hours crossed the limit in the ALARM_HOURS before `until_s`."""
+        """Yield the limit crossings of the `hours`-hour mean in the ALARM_HOURS before `until_s`, oldest first."""
         last = _hour_of(until_s)
         was_above = None
         for number in range(last - ALARM_HOURS, last + 1):
@@ -156,7 +159,7 @@ def _hour_of(time_s: float) -> int:
 
 
 def _add(hours: dict[int, _Hour], reading: Measurement) -> None:
-    """Count a reading in its hour. One between the hour's first and last is taken for a repetition and left out."""
+    """Add a reading to its hour. A reading within the hour's known time range is skipped as a duplicate."""
     time_s = reading.time_s
     hour = hours.get(number := _hour_of(time_s))
     if hour is None:

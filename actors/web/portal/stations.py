@@ -1,4 +1,4 @@
-"""All stations that measure one quantity. Every picture of that quantity is cut from them, so pictures agree."""
+"""All stations that measure one quantity. Every picture of that quantity is a subset, so pictures are consistent."""
 
 from __future__ import annotations
 
@@ -9,28 +9,26 @@ from actors.web.portal.city_clock import CityClock
 from actors.web.portal.series import HoursNeeded, Measurement, StationRow, StationSeries
 
 STATIONS_MAX = 5_000
-"""Of one quantity; one more displaces the station that was heard longest ago."""
+"""Maximum stations per quantity. Beyond it, the least recently updated station is evicted."""
 NAME_CHARACTERS_MAX = 256
-"""A station with a longer name is not shown."""
+"""Stations with longer names are not shown."""
 
 
 class Stations:
-    """The series of one quantity, by station.
-
-    rows:    each station as of the last call of `take_changes`.
-    crowded: whether a station was displaced.
-    """
+    """The series of one quantity, by station name."""
 
     def __init__(self, needed: HoursNeeded) -> None:
         self.series: OrderedDict[str, StationSeries] = OrderedDict()
         self.rows: dict[str, StationRow] = {}
+        """Each station's state as of the last call to `take_changes`."""
         self.crowded = False
+        """Whether a station has been evicted."""
         self._clock = CityClock(self.series)
         self._needed = needed
         self._touched: dict[str, None] = {}
 
     def take(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
-        """Take a reading from a subscription, as `StationSeries.take`."""
+        """Add a live reading to a station's series, and advance the clock."""
         series = self._touch(name, reading)
         if series is not None:
             self.series.move_to_end(name)
@@ -40,7 +38,7 @@ class Stations:
                 self._clock.take(series, accepted_s, started_again=reading.time_s < before_s)
 
     def fill(self, name: str, readings: Sequence[Measurement]) -> None:
-        """Take a station's readings from the history, oldest first."""
+        """Merge a station's readings from the history, oldest first."""
         series = self._touch(name, readings[-1])
         if series is not None:
             series.fill(readings)
@@ -53,16 +51,16 @@ class Stations:
 
     @property
     def clock_s(self) -> float | None:
-        """The time of the newest reading, as `CityClock` finds it; None before the first."""
+        """The map's current time according to `CityClock`, or None before the first reading."""
         return self._clock.time_s
 
     @property
     def is_live(self) -> bool:
-        """Whether an open subscription has brought the newest reading of any station."""
+        """Whether any station's newest reading came from an open subscription."""
         return any(series.publisher is not None for series in reversed(self.series.values()))
 
     def take_changes(self) -> dict[str, StationRow | None]:
-        """Bring `rows` up to date and return those that have changed; None for a station that was removed."""
+        """Update `rows` and return the changed ones by name, with None for a removed station."""
         if self._touched and self.series:
             self._clock.vote()
             if not self.is_live:
@@ -78,7 +76,7 @@ class Stations:
         return changes
 
     def _touch(self, name: str, first: Measurement) -> StationSeries | None:
-        """Return the series of a station that is about to change; a new station begins with `first`."""
+        """Mark a station as changed and return its series, creating it from `first` if it is new."""
         if name not in self.series:
             if len(name) > NAME_CHARACTERS_MAX:
                 return None

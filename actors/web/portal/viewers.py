@@ -1,12 +1,12 @@
-"""Who looks at which picture, and which frames each viewer is due.
+"""Tracks the live map's viewers, the picture that each one sees, and the frames that each one needs.
 
     -> {"ask": 7, "quantity": "no2", "area": [40.38, -3.75, 40.45, -3.65]}
     <- {"ask": 7, "picture": 12}       then that picture's frames (`picture.py`)
     <- {"status": {...}}
 
-A viewer keeps its old picture, with all updates, until the new one is whole. So a map is never empty, frozen or mixed
-while a question changes. The shell keeps one subscription for each entry of `Portal.pictures`, and calls `frames_for`
-whenever a viewer's socket has room.
+A viewer keeps receiving its old picture until the new one is complete, so the map is never empty, frozen or mixed while
+the query changes. The caller keeps one subscription per entry of `Portal.pictures`, and calls `frames_for` whenever a
+viewer's socket is writable.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from cluster.config import WebSettings
 from cluster.errors import RefusedError
 
 PICTURES_MAX = 200
-"""With so many pictures open, a new area gets the picture of the whole city, which the browser cuts."""
+"""Beyond this many open pictures, a new area gets the whole city's picture, which the browser crops."""
 LINGER_MS = 30_000
 """How long a picture stays open without a viewer."""
 QUESTIONS_PER_S = 10
@@ -40,18 +40,16 @@ class _Ask(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(eq=False, slots=True)
 class Viewer:
-    """One open page.
-
-    shown, version, status: what it was sent last. asked: the number of its unanswered question, and the picture for it.
-    paid_until_ms: each question moves this on by its share of a second; more than a second ahead is too many.
-    """
+    """One browser's connection. `shown`, `version` and `status` record what it was last sent."""
 
     address: str
     shown: Picture | None = None
     version: int | None = None
     status: bytes = b""
     asked: tuple[int, Picture] | None = None
+    """The number of its pending query, and the picture that will answer it."""
     paid_until_ms: int = 0
+    """Rate limiter: each query advances this time, and a query is refused if it is over a second ahead."""
 
 
 class Portal:
@@ -69,7 +67,7 @@ class Portal:
         self._completed: dict[Picture, bool] = {}
 
     def join(self, address: str) -> Viewer:
-        """Admit a viewer. Raises RefusedError beyond the limits of the settings."""
+        """Admit a viewer. Raises RefusedError if the total or per-address viewer limit is reached."""
         most, most_here = self._settings.viewers, self._settings.viewers_per_address
         if len(self._viewers) >= most:
             raise RefusedError(f"the page has its limit of {most} viewers", code="limit")
@@ -80,23 +78,23 @@ class Portal:
         return viewer
 
     def leave(self, viewer: Viewer) -> None:
-        """Forget a viewer whose socket has closed."""
+        """Remove a viewer whose socket has closed."""
         self._viewers.remove(viewer)
         self._addresses[viewer.address] -= 1
         if not self._addresses[viewer.address]:
             del self._addresses[viewer.address]
 
     def ask(self, viewer: Viewer, frame: str | bytes, now_ms: int) -> None:
-        """Take a viewer's question. Raises RefusedError for a frame that is none, or one too many."""
+        """Handle a viewer's query. Raises RefusedError if it is malformed or exceeds the rate limit."""
         viewer.paid_until_ms = max(viewer.paid_until_ms, now_ms) + 1000 // QUESTIONS_PER_S
         if viewer.paid_until_ms > now_ms + 1000:
-            raise RefusedError(f"more than {QUESTIONS_PER_S} questions a second", code="limit")
+            raise RefusedError(f"more than {QUESTIONS_PER_S} queries per second", code="limit")
         try:
             ask = msgspec.json.decode(frame, type=_Ask)
             if ask.area is not None:
                 ask.area.check()
         except (msgspec.DecodeError, ValueError) as error:
-            raise RefusedError(f"not a question: {error}", code="malformed") from error
+            raise RefusedError(f"invalid query: {error}", code="malformed") from error
         if ask.quantity not in self.city:
             raise RefusedError(f"the page does not offer the quantity {ask.quantity!r}", code="unknown")
         question = MapQuestion(ask.quantity, None if ask.area is None else ask.area.widened())
@@ -107,11 +105,11 @@ class Portal:
         viewer.asked = ask.ask, self.pictures[question]
 
     def complete(self, picture: Picture, *, refused: bool = False) -> None:
-        """Have a picture shown from the next refresh on. refused: the cluster has not accepted its subscription."""
+        """Mark a picture as ready at the next refresh. `refused` means that the cluster refused its subscription."""
         self._completed[picture] = refused
 
     def forget_readings(self) -> None:
-        """Take all stations off all pictures."""
+        """Remove all stations from all pictures."""
         for quantity, stations in self.city.items():
             stations.forget()
             removed = stations.take_changes()
@@ -121,11 +119,11 @@ class Portal:
                     picture.resend()
 
     def set_status(self, status: Mapping[str, object]) -> None:
-        """Replace the status that every viewer is sent."""
+        """Set the status that is sent to every viewer."""
         self._status = msgspec.json.encode({"status": status})
 
     def refresh(self, now_ms: int) -> list[Viewer]:
-        """Bring the pictures up to date and close unused ones; return the viewers who are due a frame."""
+        """Update the pictures, close the unused ones, and return the viewers that have pending frames."""
         changes = {quantity: stations.take_changes() for quantity, stations in self.city.items()}
         while self._completed:
             picture, refused = self._completed.popitem()
@@ -143,7 +141,7 @@ class Portal:
         return [viewer for viewer in self._viewers if self._is_due(viewer)]
 
     def frames_for(self, viewer: Viewer) -> list[bytes]:
-        """Return the frames that bring a viewer up to date, at most three, and count them as sent."""
+        """Return the frames, at most three, that bring a viewer up to date, and mark them as sent."""
         frames = []
         if viewer.status != self._status:
             viewer.status = self._status
@@ -165,7 +163,7 @@ class Portal:
         )
 
     def _close(self, question: MapQuestion) -> None:
-        """Remove a picture, and mark the stations that no other one covers as not followed."""
+        """Remove a picture, and mark the stations that no other picture covers as no longer live."""
         del self.pictures[question]
         if MapQuestion(question.quantity) in self.pictures:
             return

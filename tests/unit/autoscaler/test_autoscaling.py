@@ -293,7 +293,7 @@ def test_an_autoscaler_that_fails_is_begun_anew(
 
     asyncio.run(story())
     assert desk.explain()["trouble"] == "ZeroDivisionError: no reason"
-    assert "the autoscaler failed; another one begins" in caplog.text
+    assert "the autoscaler failed; restarting it" in caplog.text
 
 
 def test_what_the_machines_have_is_asked_for_and_holds_growth(tmp_path: Path) -> None:

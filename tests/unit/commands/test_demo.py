@@ -125,7 +125,7 @@ class _Swap:
         (_lose, "did not arrive"),
         (_double, "squares: .* arrived twice"),
         (_alter, "arrived with other attributes"),
-        (_forge, "are none of ours"),
+        (_forge, "came from an unknown publisher or sequence"),
         (_shift, "arrived and do not match"),
         (_Swap(), "arrived out of order"),
     ],

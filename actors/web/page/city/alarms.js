@@ -1,4 +1,4 @@
-// When stations rose above the limit or fell below it, newest first.
+// The list of limit crossings, newest first.
 import { html } from "../vendor/lit-html.js";
 import { Refreshed } from "./fetching.js";
 import { levelOf } from "./judging.js";

@@ -1,4 +1,4 @@
-// The chart of a station's past. The only file of the visitors' page that knows uPlot.
+// The chart of a station's history. This is the only file of the live map that uses uPlot.
 import uPlot from "../vendor/uplot.js";
 import { exact, rounded, timeText, timeZone } from "./words.js";
 

@@ -1,11 +1,11 @@
-// The visitor's choices, read from the address and written to it, so that a link shows the same to somebody else.
+// Stores the visitor's choices in the URL, so that a link reproduces the view.
 /** @import { About, Area, Choices } from "./types" */
 
 export const MEANS_HOURS = [1, 8, 24];
 export const SPANS_DAYS = [1, 7, 31, 365];
 
 /**
- * Return the choices in the address. What is absent or makes no sense has its default.
+ * Parse the choices from the URL. Missing or invalid values get their defaults.
  * @param {About} about
  * @returns {Choices}
  */
@@ -25,7 +25,7 @@ export function readChoices({ quantities }) {
 }
 
 /**
- * Return the relative address for some choices.
+ * Return the relative URL for these choices.
  * @param {Choices} choices
  */
 export function addressOf(choices) {

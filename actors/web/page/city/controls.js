@@ -6,7 +6,7 @@ import { exact, nameOf, say, symbolOf } from "./words.js";
 /** @import { Area, Choices, Choose, Quantity } from "./types" */
 
 /**
- * Return a row of buttons of which one is pressed.
+ * Render a tab bar with one selected button.
  * @template T
  * @param {string} label
  * @param {[value: T, text: string, title?: string][]} options

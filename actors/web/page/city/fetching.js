@@ -1,10 +1,10 @@
-// JSON from the server.
+// Fetches JSON from the server, with retries and throttled refreshing.
 
 const TIMEOUT_MS = 15_000;
 const RETRY_MS = 2000;
 
 /**
- * Return a JSON document that the page cannot do without. Tries until it comes: nobody reloads a wall display.
+ * Fetch a required JSON document, retrying until it succeeds, because nobody reloads a wall display.
  * @param {string | URL} url
  * @returns {Promise<any>}
  */
@@ -14,15 +14,15 @@ export async function fetchPatiently(url) {
       const response = await fetch(url);
       if (response.ok) return await response.json();
     } catch {
-      // The server is away for the moment.
+      // The server is temporarily unavailable.
     }
     await pause(RETRY_MS);
   }
 }
 
-/** A JSON document that is fetched again when the live data have changed, at most once in a while. */
+/** A JSON document that is refetched, at a limited rate, when the live data changes. */
 export class Refreshed {
-  /** @type {any} The last answer about the present subject; null before the first. */
+  /** @type {any} The last response for the current URL; null before the first. */
   document = null;
   failed = false;
   #subject = "";
@@ -30,17 +30,17 @@ export class Refreshed {
   #version = null;
   #resting = false;
 
-  /** @param {number} restMs the least time between two requests about one subject */
+  /** @param {number} restMs the minimum time between two requests for the same URL */
   constructor(restMs) {
     this.restMs = restMs;
   }
 
   /**
-   * Fetch if the subject is new, or if the version is and the rest is over.
-   * @param {string} subject the address; another one discards the document
+   * Fetch the document if the URL has changed, or if the version has changed and `restMs` has passed.
+   * @param {string} subject the URL; changing it discards the document
    * @param {unknown} version
-   * @param {() => void} redraw is to call this again
-   * @param {string} [suffix] for the address, without making it another subject
+   * @param {() => void} redraw must call this method again
+   * @param {string} [suffix] appended to the URL, without counting as a change of URL
    */
   async follow(subject, version, redraw, suffix = "") {
     if (subject !== this.#subject) [this.document, this.failed] = [null, false];

@@ -1,4 +1,4 @@
-// The header: title, whether the page is live, and links to its other forms.
+// The page header: title, connection state, and links to the wall display and other languages.
 import { html } from "../vendor/lit-html.js";
 import { addressOf } from "./choices.js";
 import { LANGUAGES, durationText, language, say, timeText } from "./words.js";

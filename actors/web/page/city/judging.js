@@ -1,10 +1,10 @@
-// Holds a picture's stations against the chosen limit. A limit for a mean is compared with that mean only.
+// Compares stations with the chosen limit. A limit defined for a mean is compared only with that mean.
 /** @import { Area, Choices, Limit, Mark, Picture, Quantity, Row, Scene } from "./types" */
 
 /** Where levels 1, 2 and 3 begin, as multiples of the limit. A value exactly at a step is in the level below. */
 export const STEPS = [0.5, 1, 2];
 const DAY_S = 86_400;
-/** A reading is old after two of its station's intervals, but never sooner than this. */
+/** A reading is stale after twice its station's reporting interval, but at least this many seconds. */
 const OLD_S_MIN = 120;
 
 /**
@@ -59,7 +59,7 @@ export function covers(area, latitude, longitude) {
 }
 
 /**
- * Return what is to be shown, the worst station first. The server sends a wider area than was asked for; it is cut here.
+ * Build the scene, worst station first. The server sends a larger area than requested, which is cropped here.
  * @param {Picture | null} picture
  * @param {Quantity} quantity
  * @param {Limit | null} limit
@@ -76,7 +76,7 @@ export function sceneOf(picture, quantity, limit, wallClock) {
     const [name, latitude, longitude, time, intervalS] = row;
     if (!covers(picture?.question.area ?? null, latitude, longitude)) continue;
     const value = valueOver(row, limit?.hours ?? 1);
-    // A reading after the clock of a replay is left over from an earlier run of it.
+    // During a replay, a reading ahead of the clock is left over from an earlier run.
     const old = (past ? Math.abs(now - time) : now - time) > Math.max(2 * intervalS, OLD_S_MIN);
     const placed = latitude !== null && longitude !== null;
     marks.push({ name, place: placed ? [latitude, longitude] : null, time, value, level: levelOf(value, limit), old, row });

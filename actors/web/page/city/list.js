@@ -1,4 +1,4 @@
-// The stations as a list, the worst first. It has all that the map has, for keyboards and screen readers too.
+// The station list, worst first. It makes the map's content accessible to keyboards and screen readers.
 import { html } from "../vendor/lit-html.js";
 import { classOf, isAbove } from "./judging.js";
 import { ageText, rounded, say } from "./words.js";
@@ -8,7 +8,7 @@ const PAGE = 100;
 const WALL_STATIONS = 3;
 
 let length = PAGE;
-/** @type {Map<string, number>} The place of each station when the list was last drawn. */
+/** @type {Map<string, number>} Each station's position when the list was last drawn. */
 let places = new Map();
 
 /**
@@ -17,7 +17,7 @@ let places = new Map();
  */
 export function stationList(scene, choose) {
   const marks = [...scene.marks];
-  // The order stands still under the pointer or the focus, or a click would open another station than was meant.
+  // Freeze the order while the list is hovered or focused, so that a click opens the intended station.
   const pointed = matchMedia("(hover: hover)").matches && document.querySelector(".stations:hover");
   if (pointed || document.querySelector(".stations :focus-visible")) {
     marks.sort((a, b) => (places.get(a.name) ?? places.size) - (places.get(b.name) ?? places.size));

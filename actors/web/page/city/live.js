@@ -1,12 +1,12 @@
-// The page's side of the WebSocket: asks the question, keeps the picture. actors/web/portal/viewers.py has the protocol.
+// The map's WebSocket client: sends queries and tracks the picture. Protocol: actors/web/portal/viewers.py.
 import { keepConnected } from "../socket.js";
 /** @import { Picture, Question, Status } from "./types" */
 
-/** Between two questions. The server refuses more than ten a second. */
+/** Minimum interval between queries. The server refuses more than ten per second. */
 const ASK_GAP_MS = 150;
-/** The server sends its status every ten seconds. */
+/** Connection timeout. The server sends a status frame every ten seconds. */
 const SILENCE_MS = 30_000;
-/** A replay's pace is measured over so many steps of its clock. */
+/** Number of clock updates over which a replay's speed is measured. */
 const PACE_STEPS = 6;
 
 export class Live {
@@ -14,9 +14,9 @@ export class Live {
   picture = null;
   /** @type {Status | null} */
   status = null;
-  /** @type {number | null} Since when the server or its cluster is out of reach. */
+  /** @type {number | null} When the server or its cluster became unreachable. */
   lostSince = null;
-  /** Why the server has closed the connection, if it said so. */
+  /** The reason in the server's close frame, if any. */
   refusal = "";
 
   /** @type {Map<number, Question>} */
@@ -53,7 +53,7 @@ export class Live {
   }
 
   /**
-   * Ask another question. The picture stays, and is updated, until the answer is whole.
+   * Send a new query. The current picture keeps updating until the new one is complete.
    * @param {Question} question
    */
   ask({ quantity, area }) {
@@ -63,12 +63,12 @@ export class Live {
     this.#askTimer = setTimeout(() => this.#askNow(), this.#askedAtMs + ASK_GAP_MS - performance.now());
   }
 
-  /** Whether the picture is not yet that of the last question. */
+  /** Whether the latest query is still unanswered. */
   get asking() {
     return this.picture?.question !== this.#question;
   }
 
-  /** How many seconds of readings pass in a second; null while their clock stands still. */
+  /** The replay speed as a multiple of real time; null while the readings' clock is stopped. */
   get pace() {
     const steps = this.#steps;
     if (steps.length < 3) return null;

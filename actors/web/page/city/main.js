@@ -1,4 +1,4 @@
-// The visitors' page: its state, and the one function that draws it.
+// The live map's entry point: its state and its render function.
 import { html, render } from "../vendor/lit-html.js";
 import { addressOf, readChoices } from "./choices.js";
 import { controls, tabs } from "./controls.js";
@@ -12,7 +12,7 @@ import { legend, sentence, summary } from "./summary.js";
 import { loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
 
-/** A screen reader is told of new values at most this often. */
+/** Minimum interval between screen reader announcements of new values. */
 const SPEAK_MS = 30_000;
 const REDRAW_MS = 2000;
 
@@ -25,7 +25,7 @@ await loadWords(about.timezone);
 
 /** @type {Picture | null} The picture at which the visitor has paused. */
 let paused = null;
-/** @type {Map<Quantity, Limit | null>} The last limit of each: the picture may still be of the former pollutant. */
+/** @type {Map<Quantity, Limit | null>} Last limit per quantity, as the picture may still show the previous one. */
 const limits = new Map();
 /** @type {string | null} The station whose panel is on the screen. */
 let openStation = choices.station;
@@ -44,7 +44,7 @@ const map = new CityMap(mapElement, about, {
 function choose(changes) {
   const before = choices;
   choices = { ...choices, ...changes };
-  // A wall keeps its address, so that a reload begins as it was set up. Back closes a station.
+  // A wall display keeps its URL, so that a reload restores its setup. The Back button closes a station.
   if (!choices.wall && addressOf(choices) !== addressOf(before)) {
     history[choices.station === before.station ? "replaceState" : "pushState"](null, "", addressOf(choices));
   }
@@ -66,7 +66,7 @@ function loaded(screen) {
   draw();
 }
 
-/** Reload if the server is there but no longer has this page's scripts, as after an upgrade. */
+/** Reload the page if the server no longer has its scripts, for example after an upgrade. */
 async function reloadIfOutdated() {
   const response = await fetch(import.meta.url, { cache: "no-store" }).catch(() => null);
   if (response?.status === 404) location.reload();
@@ -122,7 +122,7 @@ function details(scene) {
 }
 
 /**
- * Return the text of the live region: new at once after a choice or a lost connection, else only now and then.
+ * Return the ARIA live region's text. It changes at once after a choice or a disconnection, else every SPEAK_MS.
  * @param {Scene} scene
  */
 function speak(scene) {
@@ -135,7 +135,7 @@ function speak(scene) {
   return spoken.text;
 }
 
-/** Put the focus on a station's panel when it has opened, and back on its line in the list when it has closed. */
+/** Move the focus to a station's panel when it opens, and back to its list entry when it closes. */
 function moveFocus() {
   if (openStation === choices.station || !screens.station) return;
   const buttons = [...document.querySelectorAll("button")].filter((button) => button.closest(".details"));

@@ -1,18 +1,18 @@
-// The map. The only file that knows Leaflet, which takes strings for HTML: it is given elements, never text.
+// The map; the only file that uses Leaflet. Leaflet treats strings as HTML, so always pass it elements.
 import { fetchPatiently } from "./fetching.js";
 import { classOf, covers } from "./judging.js";
 import { rounded, say, timeText } from "./words.js";
 /** @import { About, Area, Mark, Scene } from "./types" */
 
 const L = window.L;
-/** Of more stations in view, the worst so many are drawn. */
+/** Maximum number of markers. If more stations are in view, the worst are drawn. */
 export const MARKS_MAX = 400;
-/** Up to so many marks are pushed apart where they would hide each other. */
+/** Overlapping markers are spread apart only if there are at most this many. */
 const SPREAD_MAX = 100;
 const FEATURE_KINDS = ["land", "around", "water", "river", "park", "road", "street"];
 
 export class CityMap {
-  /** The members `city` and `credit` of the outline's file. */
+  /** The `city` and `credit` fields of the outline file. */
   outline = { name: "", credit: "" };
   /** Whether there are more stations in view than marks. */
   crowded = false;
@@ -51,7 +51,7 @@ export class CityMap {
       renderer: L.svg({ padding: 1 }),
     }).setView([30, 0], 2));
     L.control.zoom({ position: "topright", zoomInTitle: say("zoom.in"), zoomOutTitle: say("zoom.out") }).addTo(map);
-    map.getPane("mapPane")?.setAttribute("aria-hidden", "true"); // the list says the same
+    map.getPane("mapPane")?.setAttribute("aria-hidden", "true"); // the station list has the same content
     if (about.tiles) L.tileLayer(about.tiles).addTo(map);
     map.on("moveend", () => {
       if (this.#fitting) return;
@@ -65,7 +65,7 @@ export class CityMap {
     this.#loadOutline([]);
   }
 
-  /** @returns {Area} What is in view, to about ten metres. */
+  /** @returns {Area} The visible area, rounded to about ten metres. */
   get area() {
     const view = this.#map.getBounds();
     /** @type {(degrees: number, most: number) => number} */
@@ -99,7 +99,7 @@ export class CityMap {
     const view = this.area;
     const inView = stations.length > MARKS_MAX ? stations.filter(({ place }) => covers(view, ...place)) : stations;
     this.crowded = inView[MARKS_MAX]?.mark !== undefined;
-    // Where marks overlap, the worst are on top. Where they do not, they lie below, or their glow would tint the others.
+    // On a dense map the worst markers go on top. Otherwise they go below, so their glow does not tint the others.
     const dense = this.#map.getContainer().classList.toggle("dense", inView.length > SPREAD_MAX);
 
     const unused = new Set(this.#drawn.keys());
@@ -148,7 +148,7 @@ export class CityMap {
     const drawn = [...this.#drawn.values()];
     const homes = drawn.map(({ marker }) => this.#map.project(marker.getLatLng()));
     if (this.#layout === (this.#layout = `${width} ${homes}`)) return;
-    // Slightly off, so that stations at the very same place have a direction to part in.
+    // Add a small offset, so that stations at identical positions can be pushed apart.
     const points = homes.map((home, index) => home.add([Math.cos(index) / 10, Math.sin(index) / 10]));
     for (let round = 0; round < 20 && points.length <= SPREAD_MAX; round++) {
       for (let a = 0; a < points.length; a++) {
@@ -168,7 +168,7 @@ export class CityMap {
   }
 
   /**
-   * Widen the extent to these places. It never shrinks, so that the map stands still when the pollutant changes.
+   * Extend the bounds to these positions. They never shrink, so the map stays still when the pollutant changes.
    * @param {[number, number][]} places
    */
   #include(places) {
@@ -192,7 +192,7 @@ export class CityMap {
   }
 
   /**
-   * Draw the configured outline, or the one in which all these places lie.
+   * Draw the configured outline, or the bundled one that contains all these positions.
    * @param {[number, number][]} places
    */
   async #loadOutline(places) {

@@ -1,4 +1,4 @@
-// One station: its value, its past as chart, table and CSV, and how it stands to each limit.
+// The station panel: current value, history as chart, table and CSV, and a comparison with each limit.
 import { html } from "../vendor/lit-html.js";
 import { Chart } from "./chart.js";
 import { SPANS_DAYS } from "./choices.js";
@@ -11,12 +11,12 @@ import { durationText, exact, rounded, say, symbolOf, timeText } from "./words.j
 
 const DAY_S = 86_400;
 const REFRESH_MS = 3000;
-/** The history is fetched for so long after the last change of the station, as it lags behind. */
+/** The history lags behind, so it is refetched for this long after the station's last update. */
 const HISTORY_LAG_MS = 15_000;
 
 const chart = new Chart();
 const stored = new Refreshed(REFRESH_MS);
-/** The readings that came while the panel was open, which the history may not have yet, and when the last one came. */
+/** Live readings received while the panel is open, which the history may still lack, and the last arrival time. */
 let seen = { subject: "", points: /** @type {Map<number, number>} */ (new Map()), newest: 0, atMs: 0 };
 let tableOpen = false;
 

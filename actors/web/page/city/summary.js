@@ -1,4 +1,4 @@
-// The sentence that sums up the map, and the legend of its colours.
+// The summary sentence above the map, and the colour legend.
 import { html } from "../vendor/lit-html.js";
 import { STEPS, isAbove, isCurrent } from "./judging.js";
 import { exact, nameOf, say } from "./words.js";
@@ -18,7 +18,7 @@ export function sentence({ picture, marks, limit, quantity }) {
 }
 
 /**
- * Return whose limit it is, and for which mean.
+ * Describe a limit's source and averaging period.
  * @param {Limit} limit
  */
 export const limitText = ({ source, hours }) => `${source ?? say("limit.own")}, ${say("mean", { count: hours })}`;

@@ -1,4 +1,4 @@
-// The data of the visitors' page. Times are seconds since 1970. Only the type check reads this file.
+// Types of the live map's data. Times are Unix seconds. Only the type checker reads this file.
 
 /** South, west, north, east, in degrees. */
 export type Area = [number, number, number, number];
@@ -9,7 +9,7 @@ export type Row = [
   value: number, mean8Hours: number | null, mean24Hours: number | null,
 ];
 
-/** A limit for a mean over so many hours. A visitor's own has no source. */
+/** A limit on the mean over `hours` hours. A limit typed by the visitor has no source. */
 export interface Limit { name: string; source: string | null; value: number; hours: number }
 export interface Quantity { name: string; unit: string; limits: Limit[] }
 
@@ -22,7 +22,7 @@ export interface About {
   quantities: Quantity[];
 }
 
-/** What the address holds. `limit` is the name of a listed limit, or a number for a mean over `hours`. */
+/** The state stored in the URL. `limit` is a listed limit's name, or a number for a mean over `hours`. */
 export interface Choices {
   quantity: string;
   area: Area | null;
@@ -51,7 +51,7 @@ export interface Status {
   demo: { delivered?: number; matchers?: number } | null;
 }
 
-/** A station held against a limit. `value` is null without enough hours for the mean, `level` also without a limit. */
+/** A station compared with a limit. `value` is null if the mean lacks data; `level` is also null without a limit. */
 export interface Mark {
   name: string;
   place: [number, number] | null;
@@ -62,7 +62,7 @@ export interface Mark {
   row: Row;
 }
 
-/** Everything that one drawing of the page shows. `now` is the wall clock, or that of the readings if they are `past`. */
+/** The input of one render. `now` is the wall clock, or the readings' clock if they are in the `past`. */
 export interface Scene {
   picture: Picture | null;
   quantity: Quantity;

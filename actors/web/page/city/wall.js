@@ -1,13 +1,13 @@
-// A wall display goes through the pollutants by itself.
+// Cycles a wall display through the pollutants.
 /** @import { Live } from "./live.js" */
 /** @import { Choices, Choose, Quantity } from "./types" */
 
 const SHOWN_S = 30;
-/** A pollutant that no station measures is passed over after this time. */
+/** A pollutant that no station measures is skipped after this many seconds. */
 const EMPTY_S = 2;
 
 /**
- * Choose the next pollutant from time to time, for ever. The limit in the address stays with its own pollutant.
+ * Switch to the next pollutant at intervals. The limit in the URL applies only to the first pollutant.
  * @param {Quantity[]} quantities
  * @param {Choices} first
  * @param {Live} live

@@ -1,4 +1,4 @@
-// The page's words in the visitor's language, and numbers and times as that language writes them.
+// Localisation: translated texts, and number and time formats.
 import { fetchPatiently } from "./fetching.js";
 
 export const LANGUAGES = new Map([["en", "English"], ["es", "Español"]]);
@@ -31,8 +31,8 @@ const timeFormats = {};
 export let timeZone = "UTC";
 
 /**
- * Load the words of the visitor's language.
- * @param {string} zone in which times are written
+ * Load the translations for the visitor's language.
+ * @param {string} zone the time zone for formatting times
  */
 export async function loadWords(zone) {
   timeZone = zone;
@@ -62,7 +62,7 @@ export const nameOf = (quantity) => words[`quantity.${quantity}`] ?? quantity;
 export const exact = (value) => (Math.abs(value) < 1e7 ? NUMBER : HUGE_NUMBER).format(value);
 
 /**
- * Return a value with few digits, but with enough to show on which side of a limit it lies.
+ * Round a value to a few digits, keeping enough to show which side of the limit it is on.
  * @param {number | null} value
  * @param {number} [limit]
  */

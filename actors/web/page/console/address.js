@@ -1,8 +1,8 @@
-// The screen and its choices stand in the address, as `#/why?client=lab`, so that a link shows a colleague the same.
+// Stores the screen and its choices in the URL, as in `#/why?client=lab`, so that a link reproduces the view.
 
 let current = "";
 
-/** Take over the browser's address. */
+/** Load the state from the browser's URL. */
 export function readAddress() {
   current = location.hash;
 }
@@ -11,7 +11,7 @@ export const screenName = () => current.slice(2).split("?")[0];
 
 const choices = () => new URLSearchParams(current.replace(/^[^?]*/, ""));
 
-/** Return one choice of the screen; "" if it was not made. @param {string} name */
+/** Return a parameter of the current screen, or "" if it is not set. @param {string} name */
 export const chosen = (name) => choices().get(name) ?? "";
 
 /** @param {string} screen @param {Record<string, string>} values empty ones are left out */
@@ -22,11 +22,11 @@ export function link(screen, values = {}) {
 
 let timer = 0;
 
-/** Change choices of the present screen, and dispatch the event `chosen`. @param {Record<string, string>} changes */
+/** Update the current screen's parameters, and dispatch `chosen`. @param {Record<string, string>} changes */
 export function choose(changes) {
   current = link(screenName(), { ...Object.fromEntries(choices()), ...changes });
   const before = location.hash;
-  // Browsers limit how often the address may change, and this is called for each typed letter.
+  // Debounce, because browsers rate-limit URL changes and this runs on every keystroke.
   clearTimeout(timer);
   timer = setTimeout(() => location.hash === before && history.replaceState(null, "", current), 300);
   dispatchEvent(new Event("chosen"));

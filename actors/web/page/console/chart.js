@@ -89,7 +89,7 @@ class TimeChart extends HTMLElement {
 
 customElements.define("time-chart", TimeChart);
 
-/** @param {string} spoken what a screen reader says in its place @param {number[]} times @param {Line[]} lines */
+/** @param {string} spoken the chart's text alternative @param {number[]} times @param {Line[]} lines */
 export const chartView = (spoken, times, ...lines) => html`
   <time-chart role="img" aria-label=${spoken} .lines=${[times, ...lines]}></time-chart>
   <p class="legend" aria-hidden="true">${lines.map(({ label }) => html`<span>${label}</span>`)}</p>`;

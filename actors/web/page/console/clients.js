@@ -1,29 +1,29 @@
-// The screen Clients: the first 100 by what waits, was dropped or flows, and the busiest subscriptions.
+// The Clients screen: the top 100 clients by backlog, drops or rate, and the busiest subscriptions.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import { capital, commandView, count, failureView, plural, share, typed } from "./parts.js";
 import { Query } from "./session.js";
 
-/** A client is slow if it has not consumed what it gets in so many seconds. */
+/** A client counts as slow if its backlog exceeds this many seconds of its traffic. */
 const SLOW_S = 10;
 const ORDERS = ["waiting", "dropped", "rate", "name"];
 const NUMBERS = Object.entries({
   waiting: "Waiting",
   dropped: "Dropped",
-  notifications_per_s: "Gets/s",
-  publications_per_s: "Sends/s",
+  notifications_per_s: "Received/s",
+  publications_per_s: "Published/s",
   subscriptions: "Filters",
 });
 
 const clients = new Query("clients");
 const order = () => chosen("order") || ORDERS[0];
 
-export const question = "Who does not keep up?";
+export const question = "Which clients are falling behind?";
 
 export function refresh() {
   const wanted = { prefix: chosen("prefix"), order: order() };
-  // Rows must not change places under a link that is about to be followed.
+  // Do not reorder the rows while a link is hovered or focused.
   if (document.querySelector("tbody a:is(:hover, :focus-visible)") && clients.answered?.prefix === wanted.prefix) return;
   clients.load(wanted);
 }
@@ -80,7 +80,7 @@ function rowView(client) {
   </tr>`;
 }
 
-/** Return a colour and a few words. @param {any} client */
+/** Return the CSS class and label for a client's state. @param {any} client */
 function stateOf({ holds_publishers, connected, reads, behind, waiting, notifications_per_s, subscriptions }) {
   if (holds_publishers) return ["bad", "holds up publishers"];
   if (!connected) return ["", "not connected"];

@@ -1,4 +1,4 @@
-// The screen Cluster: what is wrong, the four layers in the order of a publication's way, what was lost.
+// The Cluster screen: current problems, the four layers in pipeline order, and data losses.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import {
@@ -8,18 +8,18 @@ import { Query } from "./session.js";
 
 /** @type {Record<string, string>} */
 const JOBS = {
-  connection_point: "take in, queue and deliver",
+  connection_point: "accept, queue and deliver",
   access_point: "stamp and route",
   matcher: "find the subscriptions",
   exit_point: "join, order and record",
 };
-// Shares of time in use that `kittiwake top` shows yellow and red.
+// Utilisation thresholds for yellow and red, as in `kittiwake top`.
 const BUSY = 0.7;
 const OVERLOADED = 0.85;
 
 const overview = new Query("overview");
 
-export const question = "Does everybody get what is due?";
+export const question = "Is everything being delivered?";
 export const refresh = () => overview.load();
 
 export function view() {
@@ -29,21 +29,21 @@ export function view() {
   return html`
     ${overview.failure ? failureView(overview) : answerView(findings)}
     <div class="columns four">
-      ${figure("Publications a second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
-      ${figure("Notifications a second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
-      ${figure("Delay, median", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "not measured just now")}
+      ${figure("Publications per second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
+      ${figure("Notifications per second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
+      ${figure("Median latency", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "not measured just now")}
       ${figure("Clients", count(clients), plural(durable_sessions, "durable session"))}
     </div>
     <div class="card">
       <div class="layers">${layers.map(layerView)}</div>
       <p class="way-back muted">
-        <span>back to the subscribers' connection points: ${plural(layers[0].backlog, "message")} on the way</span>
+        <span>back to the subscribers' connection points: ${plural(layers[0].backlog, "message")} in flight</span>
       </p>
     </div>
     <div class="columns">
       <section class="card stack"><h2>What was lost, and why</h2>${lossesView(losses)}</section>
       <section class="card stack">
-        <h2>${operation?.state === "running" ? "The change under way" : "The last change"}</h2>
+        <h2>${operation?.state === "running" ? "Change in progress" : "The last change"}</h2>
         ${operation ? operationView(operation) : html`<p class="muted">The cluster has not changed its size.</p>`}
       </section>
     </div>
@@ -56,7 +56,7 @@ function answerView(findings) {
     return html`<p class="answer good"><b>Yes.</b> All slices answer, no connected client has a queue, and nothing was lost in the last minute.</p>`;
   }
   return html`<ul class="answer ${findings[0].level}">
-    <li><b>${findings[0].level === "bad" ? "Not at the moment." : "This needs a look."}</b></li>
+    <li><b>${findings[0].level === "bad" ? "Not at the moment." : "This needs attention."}</b></li>
     ${findings.map(({ text, see }) =>
       html`<li>${text} ${see ? html`<a href="#/${see}">${see === "size" ? "See the sizes" : "See who"}</a>` : nothing}</li>`)}
   </ul>`;
@@ -74,16 +74,16 @@ function layerView({ layer, count: total, grid, backlog, slices }, place) {
     <section class="stack">
       <div><h2>${capital(layerName(layer))}s</h2><p class="muted">${JOBS[layer]}${grid ? `: ${grid}` : nothing}</p></div>
       <ul class="stack">${slices.map((/** @type {any} */ slice) => sliceView(layer, slice))}</ul>
-      ${total > slices.length ? html`<p class="muted">and ${total - slices.length} more with less to do</p>` : nothing}
+      ${total > slices.length ? html`<p class="muted">and ${total - slices.length} more with less load</p>` : nothing}
     </section>`;
 }
 
-/** Show an arrow that is the thicker, the more messages are on their way to the next layer. @param {number} backlog */
+/** Render an arrow whose width grows with the backlog between two layers. @param {number} backlog */
 function laneView(backlog) {
   const half = Math.min(1 + 2 * Math.log10(1 + backlog), 10);
   return html`<p class="lane">
     <svg viewBox="0 -16 56 32" aria-hidden="true"><path d="M2 ${-half}H42v-5L54 0L42 ${half + 5}v-5H2z" /></svg>
-    <span><b>${compact(backlog)}</b> on the way</span>
+    <span><b>${compact(backlog)}</b> in flight</span>
   </p>`;
 }
 
@@ -106,9 +106,9 @@ function sliceView(layer, { slot, state, partition, useful_share: use, publicati
 
 /** @param {{what: string, recent: number, total: number}[]} losses */
 function lossesView(losses) {
-  if (!losses.length) return html`<p class="muted">Nothing, since the present processes started.</p>`;
+  if (!losses.length) return html`<p class="muted">Nothing, since the current processes started.</p>`;
   return html`<table>
-    <thead><tr><th>What</th><th class="number">Last minute</th><th class="number">In all</th></tr></thead>
+    <thead><tr><th>What</th><th class="number">Last minute</th><th class="number">Total</th></tr></thead>
     <tbody>
       ${losses.map(({ what, recent, total }) =>
         html`<tr><td>${what}</td><td class="number">${count(recent)}</td><td class="number">${count(total)}</td></tr>`)}

@@ -1,4 +1,4 @@
-// What is shown in place of the console until the server has accepted a key or a login.
+// The login form, shown until the server accepts a key or a login.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { capital } from "./parts.js";
@@ -26,7 +26,7 @@ export function loginView(proceed) {
   }
 
   function useKey(/** @type {SubmitEvent} */ event) {
-    setToken(String(fieldsOf(event).key).trim().replace(/^.*#/, "")); // the whole link will do as well
+    setToken(String(fieldsOf(event).key).trim().replace(/^.*#/, "")); // also accept the whole link
     proceed();
   }
 

@@ -1,4 +1,4 @@
-// The console's frame: key and login, navigation, and the clock by which the open screen asks again.
+// The console's entry point: authentication, navigation, and the timer that refreshes the open screen.
 
 import { html, nothing, render } from "../vendor/lit-html.js";
 import { link, readAddress, screenName } from "./address.js";
@@ -16,7 +16,7 @@ import * as why from "./why.js";
  * @property {string} question its heading
  * @property {() => unknown} view
  * @property {() => void} refresh called each second, and when a choice has changed
- * @property {() => void} [leave] called when nobody looks at it any more
+ * @property {() => void} [leave] called when the screen is closed, hidden or paused
  */
 
 /** @type {Record<string, ConsoleScreen>} */
@@ -67,7 +67,7 @@ function togglePause() {
 async function logOut() {
   await ask("logout");
   setToken("");
-  location.reload(); // forgets all that the screens have loaded
+  location.reload(); // discards the data that the screens have loaded
 }
 
 /** Return the colour and the text of the header's status. */

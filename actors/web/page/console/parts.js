@@ -1,4 +1,4 @@
-// What several screens show: numbers, publications, errors, commands to copy.
+// Formatters and components that the screens share: numbers, publications, errors and copyable commands.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { session } from "./session.js";
@@ -54,7 +54,7 @@ export function publicationView({ at_s, publisher, sequence, what, attributes, m
     <span class="attributes">${attributes.map(pair)}${more ? `and ${count(more)} more` : nothing}</span>`;
 }
 
-/** Show why a query has no fresh answer; for a filter, with the place marked. @param {import("./session.js").Query} query */
+/** Render a query's error, marking the position in a filter. @param {import("./session.js").Query} query */
 export function failureView({ failure, answered, data }) {
   if (!failure) return nothing;
   const { error, position } = failure;
@@ -70,7 +70,7 @@ function marked(characters, at) {
   return html`<pre>${before}<mark>${characters[at] ?? " "}</mark>${characters.slice(at + 1, at + 60).join("")}</pre>`;
 }
 
-/** Say which publications the matched output lacks. */
+/** Return a note on which publications the matched output lacks. */
 export function outputNote() {
   if (session.about.output === "none") return "This cluster records no publications: output.path is not set.";
   const delay = `Publications are recorded within ${session.about.output_delay_s} s`;
@@ -83,7 +83,7 @@ let copied = "";
  * Show a command with a button that copies it.
  * @param {string} purpose
  * @param {string} line the arguments of `kittiwake`
- * @param {string} option what names this cluster
+ * @param {string} option the --config option that selects this cluster
  */
 export function commandView(purpose, line, option = session.about.option) {
   const command = `kittiwake ${line}${option}`;

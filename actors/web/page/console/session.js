@@ -5,7 +5,7 @@ const PATIENCE_MS = 30_000;
 
 export const session = {
   token: sessionStorage.getItem(STORED) ?? "",
-  /** @type {{error: string, users: boolean} | null} why the server has refused the token, and whether it has logins */
+  /** @type {{error: string, users: boolean} | null} why the token was refused, and whether user logins exist */
   denied: null,
   /** @type {any} the answer to `about` */
   about: null,
@@ -44,13 +44,13 @@ export async function ask(name, body = {}) {
   }
 }
 
-/** The answer to the newest question of one kind. One request runs at a time; answers to older questions are dropped. */
+/** Holds the response to the latest request of one kind. Requests run one at a time; stale responses are dropped. */
 export class Query {
-  /** @type {any} the last answer; it stays when the same question fails later */
+  /** @type {any} the last response; kept if the same request later fails */
   data = null;
   /** @type {{error: string, position?: number} | null} */
   failure = null;
-  /** @type {any} the question to which `data` and `failure` belong */
+  /** @type {any} the request that `data` and `failure` belong to */
   answered = null;
   busy = false;
   #wanted = {};
@@ -60,12 +60,12 @@ export class Query {
     this.name = name;
   }
 
-  /** Whether `data` and `failure` belong to an earlier question than the newest. */
+  /** Whether `data` and `failure` belong to an older request than the latest. */
   get outdated() {
     return !same(this.answered, this.#wanted);
   }
 
-  /** Ask, and redraw when the answer is there. @param {object} question */
+  /** Send the request, and redraw when the response arrives. @param {object} question */
   async load(question = {}) {
     this.#wanted = question;
     if (this.busy) return;

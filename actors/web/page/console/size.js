@@ -1,4 +1,4 @@
-// The screen Size: the last hour of load and slices, and the autoscaler's reasons.
+// The Size screen: load and slice counts over the last hour, and the autoscaler's reasons.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { chartView } from "./chart.js";
@@ -10,17 +10,17 @@ const MODES = { auto: "sets the sizes", advise: "only advises", manual: "is swit
 
 const size = new Query("size");
 
-export const question = "Why this many?";
+export const question = "Why is the cluster this size?";
 export const refresh = () => size.load();
 
 export function view() {
   if (!size.data) return failureView(size);
   const { times, publications_per_s, notifications_per_s, layers, grid, autoscaler, decisions, operations } = size.data;
   const load = chartView(
-    `Publications a second: ${course(publications_per_s, count)}`,
+    `Publications per second: ${course(publications_per_s, count)}`,
     times,
-    { label: "Publications a second", scale: "rate", values: publications_per_s },
-    { label: "Notifications a second", scale: "rate", values: notifications_per_s },
+    { label: "Publications per second", scale: "rate", values: publications_per_s },
+    { label: "Notifications per second", scale: "rate", values: notifications_per_s },
   );
   const busiest = [...layers].sort((one, other) => total(other.use) - total(one.use))[0];
   const growth = busiest.layer === "matcher" && grid
@@ -45,7 +45,7 @@ export function view() {
 /** @param {number[]} values */
 const total = (values) => values.reduce((sum, value) => sum + value, 0);
 
-/** Describe a line for those who cannot see it. @param {number[]} values @param {(value?: number) => string} format */
+/** Describe a chart line for screen readers. @param {number[]} values @param {(value?: number) => string} format */
 function course(values, format) {
   const known = values.filter((value) => value != null);
   if (!known.length) return "not measured yet";

@@ -1,15 +1,15 @@
-// The screen Try: while a filter is typed, what it means and what it matched lately; then what it gets live.
+// The Try screen: explains a filter as it is typed, and shows its recent and live matches.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen } from "./address.js";
 import { commandView, count, failureView, outputNote, plural, publicationView, share, typed } from "./parts.js";
 import { documentOf, post, Query, session } from "./session.js";
 
-/** A filter is subscribed to when it has not changed for this long. */
+/** Subscribe only after the filter has been unchanged for this long. */
 const SETTLED_MS = 400;
 
 const trial = new Query("try");
-/** @type {{text: string, stop: AbortController, frame: any, ended: boolean} | null} the listening for one filter */
+/** @type {{text: string, stop: AbortController, frame: any, ended: boolean} | null} the live subscription */
 let live = null;
 
 export const question = "What would this filter get?";
@@ -27,7 +27,7 @@ export function leave() {
   live?.stop.abort();
 }
 
-/** Read the server's lines until it ends or `own.stop` is aborted. @param {NonNullable<typeof live>} own */
+/** Read the streamed JSON lines until they end or `own.stop` is aborted. @param {NonNullable<typeof live>} own */
 async function listen(own) {
   try {
     const response = await post("listen", { text: own.text }, own.stop.signal);
@@ -79,7 +79,7 @@ const listView = (publications) =>
 /** @param {any} result */
 function pastView({ examined, matching, newest, misfits, has_rule }) {
   return html`<section class="card stack" aria-labelledby="past">
-    <h2 id="past">Of the last publications</h2>
+    <h2 id="past">Recent publications</h2>
     <p class="figure" role="status">
       <b>${share(examined ? matching / examined : null)}</b>
       <span>${count(matching)} of ${count(examined)} match${has_rule ? ", before the rule" : ""}</span>

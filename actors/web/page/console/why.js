@@ -1,11 +1,11 @@
-// The screen Why: find a publication, choose a client, and see where the way from one to the other ended.
+// The Why screen: find a publication, choose a client, and see how far the delivery got.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen } from "./address.js";
 import { capital, commandView, count, failureView, outputNote, plural, publicationView, typed } from "./parts.js";
 import { Query, session } from "./session.js";
 
-/** @type {Record<string, [string, string]>} colour and sign of a stop's state, and of a predicate's value */
+/** @type {Record<string, [string, string]>} CSS class and symbol for each delivery state and predicate value */
 const LOOKS = {
   passed: ["good", "✓"],
   waiting: ["warn", "…"],
@@ -25,7 +25,7 @@ const why = new Query("why");
 const clients = new Query("clients");
 /** @type {string | null} */
 let searched = null;
-/** What was typed as the client id; other clients are suggested by it. */
+/** The client id typed so far, used to suggest clients. */
 let prefix = "";
 
 export const question = "Why did this client get it, or not?";
@@ -37,14 +37,14 @@ export function refresh() {
   if (!chosen("row")) return;
   const publication = chosen("row") === "pasted" ? { line: text } : { row: chosen("row").split(".").map(Number) };
   const wanted = { ...publication, client, number: chosen("number") ? Number(chosen("number")) : null };
-  // A way that has ended is not asked for again: its connection point would forget it while it is being read.
+  // Do not refresh a finished trace: the connection point may evict it while the user is reading it.
   const goesOn = why.failure || why.outdated || why.data?.way?.state === "waiting";
   if (goesOn || JSON.stringify(wanted) !== JSON.stringify(why.answered)) why.load(wanted);
   if (clients.outdated || clients.answered.prefix !== prefix) clients.load({ prefix, order: "name" });
 }
 
 export function leave() {
-  if (location.hash.startsWith("#/why")) return; // only paused or hidden: what was found stays
+  if (location.hash.startsWith("#/why")) return; // only paused or hidden: keep the results
   searched = why.answered = clients.answered = null;
   prefix = "";
 }
@@ -86,7 +86,7 @@ export function view() {
         ${answer ? recipientsView(answer) : nothing}
       </section>
       <section class="card stack" aria-busy=${Boolean(answer) && why.outdated}>
-        <h2>3. Its way</h2>
+        <h2>3. Delivery</h2>
         ${chosen("row") ? failureView(why) : nothing}
         <div class="stack" role="status">
           ${answer?.way ? stopsView(answer.way) : html`<p class="muted">Choose a publication and a client.</p>`}

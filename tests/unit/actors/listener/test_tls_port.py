@@ -271,7 +271,7 @@ def test_files_that_cannot_be_used_leave_the_old_certificate_and_are_told_once(
         files.refresh()
         (record,) = caplog.records
         assert record.levelno == logging.ERROR
-        assert "clients are still shown the certificate from before" in record.message
+        assert "the previous certificate stays in use" in record.message
         assert files.context is context
         assert files._ends_s == ends
     key.write_bytes(good)

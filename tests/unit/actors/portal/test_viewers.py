@@ -128,5 +128,5 @@ def test_limits_of_viewers_and_of_questions():
     viewer = portal.join("a")
     for _ in range(10):
         portal.ask(viewer, ask(), 5000)
-    with pytest.raises(RefusedError, match="more than 10 questions a second"):
+    with pytest.raises(RefusedError, match="more than 10 queries per second"):
         portal.ask(viewer, ask(), 5000)

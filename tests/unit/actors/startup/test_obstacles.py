@@ -174,11 +174,11 @@ def test_a_metrics_port_that_is_taken_is_told_and_nothing_is_refused(tmp_path: P
 def test_a_folder_that_nothing_can_be_written_to_is_told_with_what_chooses_another(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     folder = tmp_path / "file" / "data"  # as root, permissions are in nobody's way
-    said = f"{re.escape(str(folder))}: nothing can be written there .*; `--directory` or data_directory chooses another"
+    said = f"{re.escape(str(folder))}: the folder is not writable .*; `--directory` or data_directory chooses another"
     with pytest.raises(KittiwakeError, match=said):
         asyncio.run(check_start(config(folder)))
     output = OutputSettings(path=str(folder))
-    with pytest.raises(KittiwakeError, match=r"file/data: nothing can be written there .*; output\.path chooses"):
+    with pytest.raises(KittiwakeError, match=r"file/data: the folder is not writable .*; output\.path chooses"):
         asyncio.run(check_start(config(tmp_path / "data", output=output)))
 
 

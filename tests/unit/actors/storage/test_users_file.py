@@ -95,7 +95,7 @@ async def test_the_coordinator_follows_the_file(path: Path) -> None:
     keeping = asyncio.create_task(file.keep(cluster.admin))
     write_users(path, text_with("anna", "eva"))
     await until(lambda: cluster.users == {"anna", "eva"})
-    await until(lambda: said == [f"{path} has changed, and its users hold from here on"])
+    await until(lambda: said == [f"{path} has changed, and its users are now in effect"])
 
     path.write_text("users: {")
     await until(lambda: len(said) == 2)
