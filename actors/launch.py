@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from actors.commands.asking import RunFile, admin_of, read_status, remove_run_file, write_run_file
+from actors.commands.admin_client import RunFile, admin_of, read_status, remove_run_file, write_run_file
 from actors.startup import interrupting
 from actors.startup.local_ray import LOOPBACK, LocalRay
 from actors.startup.obstacles import check_start, metrics_port_taken
@@ -48,7 +48,7 @@ __all__ = ["Broker", "launch", "prepare_environment", "read_status"]
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
-LOOK_S = 0.05
+POLL_S = 0.05
 """Interval between status polls while the cluster starts."""
 HEARD_S = 60.0
 """How long to wait for the caller to cancel this task after a signal has interrupted Ray's startup."""
@@ -124,7 +124,7 @@ async def launch(
         progress.step("loading and starting Ray")
         # Import in a thread, so that the event loop can still handle signals.
         ray: Any = await asyncio.to_thread(importlib.import_module, "ray")
-        with ray_output(tell_deaths=say is None):
+        with ray_output(show_deaths=say is None):
             async with _launched(ray, config, fresh, policy, users, progress) as broker:
                 progress.done()
                 yield broker
@@ -289,10 +289,10 @@ async def _start(
             while (status := await coordinator.status.remote())["state"] != "serving":
                 if failures := await coordinator.failures.remote():
                     raise KittiwakeError(f"a role did not start: {failures[0]}")
-                progress.step(_underway(status))
+                progress.step(_pending_step(status))
                 if seen != (seen := (status["loaded"], progress.what)):
                     limit.reschedule(asyncio.get_running_loop().time() + patience_s)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
     except ray.exceptions.RayTaskError as error:
         raise KittiwakeError(f"the coordinator did not start: {error.cause}") from error
     except (ray.exceptions.RayError, ValueError) as error:
@@ -303,7 +303,7 @@ async def _start(
     return Broker(endpoints, admin, [row["mqtt_address"] for row in status["members"] if row["mqtt_address"]])
 
 
-def _underway(status: dict[str, Any]) -> str:
+def _pending_step(status: dict[str, Any]) -> str:
     """Describe what a starting cluster is waiting for, given its status document."""
     loading = [f"{row['layer']} {row['slot']}".replace("_", " ") for row in status["members"] if "pid" not in row]
     if loading:

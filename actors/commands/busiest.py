@@ -30,7 +30,7 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> dict[str, Any]:
-        from actors.commands.asking import open_admin
+        from actors.commands.admin_client import open_admin
 
         return await open_admin(config).busiest(top)
 

@@ -24,7 +24,7 @@ def _ask(config_path: str | None, request: Callable[[Admin], Awaitable[T]]) -> T
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> T:
-        from actors.commands.asking import open_admin
+        from actors.commands.admin_client import open_admin
 
         return await request(open_admin(config))
 

@@ -200,7 +200,7 @@ def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, Any
     config = chosen_config(config_path)
 
     async def asked() -> Any:
-        from actors.commands.asking import open_admin
+        from actors.commands.admin_client import open_admin
 
         return await work(open_admin(config))
 

@@ -54,13 +54,13 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
 
 
 async def _read(config: Config) -> dict[str, Any]:
-    from actors.commands.asking import read_status
+    from actors.commands.admin_client import read_status
 
     return await read_status(config)
 
 
 async def _snapshot(config: Config) -> TopView:
-    from actors.commands.asking import open_admin
+    from actors.commands.admin_client import open_admin
 
     return await snapshot(open_admin(config))
 

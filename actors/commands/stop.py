@@ -82,7 +82,7 @@ def _running(given: str | None) -> Running:
 
 async def _processes(config: Config) -> dict[int, int]:
     """Return the start time of each of the cluster's local processes by pid. Empty if the cluster does not respond."""
-    from actors.commands.asking import open_admin
+    from actors.commands.admin_client import open_admin
 
     if config.ray.address is not None:
         return {}  # with an external Ray, the processes may be on other machines

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from actors.commands.asking import admin_of
+from actors.commands.admin_client import admin_of
 from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.commands.options import plural

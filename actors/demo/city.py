@@ -51,7 +51,7 @@ def with_history(config: Config) -> Config:
     return replace(config, output=OutputSettings(path="output", all=True, retention_age_s=3600))
 
 
-def forget_earlier_city(config: Config) -> None:
+def delete_earlier_readings(config: Config) -> None:
     """Delete the output and history that an earlier demo left in the demo's data directory."""
     for name in ("output", "history"):
         shutil.rmtree(config.directory / name, ignore_errors=True)

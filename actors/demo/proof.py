@@ -33,7 +33,7 @@ from actors.commands.status import lost_members
 from actors.commands.troubles import describe_report
 from actors.demo import city as demo_city
 from actors.demo.oracle import Oracle, Source
-from actors.demo.tally import DeliveryComparison, DeliveryTally, judge
+from actors.demo.tally import DeliveryComparison, DeliveryTally, verify
 from actors.startup.run_files import running_at
 from cluster.config import ClientPort, Config, load_config
 from cluster.errors import KittiwakeError, RejectedError
@@ -139,7 +139,7 @@ async def demo(
         config = demo_city.with_page(demo_config(), data)
         config = demo_city.with_history(config) if stay else config
         if running_at(config.directory) is None:
-            demo_city.forget_earlier_city(config)
+            demo_city.delete_earlier_readings(config)
     config = without_login(config, show)
     if report is not None:
         interests = (*interests, ARCHIVE)
@@ -338,7 +338,7 @@ def _show_result(
     interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, bits: bytes, refusals: int, seconds: float, show: Show
 ) -> bool:
     """Compare the deliveries with the oracle's result, show the comparison, and return whether they agree."""
-    comparisons, verdict = judge(tally, bits, [interest.name for interest in interests], refusals)
+    comparisons, verdict = verify(tally, bits, [interest.name for interest in interests], refusals)
     show("")
     for line in table(interests, tally, comparisons):
         show(line)
@@ -421,7 +421,7 @@ def table(
             one.delivered,
             comparison.missing,
             comparison.surplus + one.foreign,
-            one.doubled,
+            one.duplicates,
             one.out_of_order,
         )
         rows.append([interest.name, interest.kind, *(f"{count:,}" for count in counts)])

@@ -22,7 +22,7 @@ class SubscriberCounts:
 
     delivered: int = 0
     """Distinct publications received."""
-    doubled: int = 0
+    duplicates: int = 0
     out_of_order: int = 0
     foreign: int = 0
     """Notifications with an unknown publisher or sequence number."""
@@ -64,7 +64,7 @@ class DeliveryTally:
     @property
     def arrivals(self) -> int:
         """Total number of notifications received, including duplicates and foreign ones."""
-        return sum(one.delivered + one.doubled + one.foreign for one in self.received)
+        return sum(one.delivered + one.duplicates + one.foreign for one in self.received)
 
     @property
     def delivered(self) -> int:
@@ -87,7 +87,7 @@ class DeliveryTally:
             return False
         bit = 1 << subscriber
         if self.bits[index] & bit:
-            one.doubled += 1
+            one.duplicates += 1
             return False
         self.bits[index] |= bit
         one.delivered += 1
@@ -149,7 +149,7 @@ class DemoVerdict:
     faults: list[str] = field(default_factory=list)
 
 
-def judge(
+def verify(
     tally: DeliveryTally, expected: bytes, names: list[str], refused: int
 ) -> tuple[list[DeliveryComparison], DemoVerdict]:
     """Compare the deliveries with the oracle's result, and describe each fault."""
@@ -163,7 +163,7 @@ def judge(
         for count, what in (
             (comparison.missing, "did not arrive"),
             (comparison.surplus, "arrived and do not match"),
-            (one.doubled, "arrived twice"),
+            (one.duplicates, "arrived twice"),
             (one.out_of_order, "arrived out of order"),
             (one.foreign, "came from an unknown publisher or sequence"),
             (one.altered, "arrived with other attributes"),

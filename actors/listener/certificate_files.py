@@ -32,7 +32,7 @@ class CertificateFiles:
     def __init__(self, files: TlsFiles, setting: str = "client_port.tls") -> None:
         self._setting = setting
         self._files = files
-        self._stamps = self._look()
+        self._stamps = self._read_stamps()
         self.context, self._ends_s = read_certificate(files, setting)
         self._warn()
 
@@ -40,7 +40,7 @@ class CertificateFiles:
         """Reload the files if they have changed. If the new files are unusable, log once and keep the old
         certificate.
         """
-        stamps = self._look()
+        stamps = self._read_stamps()
         if stamps == self._stamps:
             return
         self._stamps = stamps
@@ -63,7 +63,7 @@ class CertificateFiles:
         if self._ends_s < time.time():
             log.error("%s has expired: clients will not connect", self._files.certificate)
 
-    def _look(self) -> Stamps:
+    def _read_stamps(self) -> Stamps:
         """Return the modification time, size and inode of each file, or zeros for a missing file."""
         stamps = []
         for path in (self._files.certificate, self._files.key, self._files.client_ca):

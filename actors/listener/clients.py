@@ -53,7 +53,7 @@ class Clients:
         self._out: dict[int, list[bytes]] = {}
         self._closed: deque[int] = deque()
         """Closed connections not yet reported to the state machine."""
-        self._is_telling_closed = False
+        self._is_reporting_closed = False
         self._next_number = 1
 
     async def bind(self) -> tuple[str, int]:
@@ -174,14 +174,14 @@ class Clients:
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)
-        if not self._is_telling_closed:
-            self._is_telling_closed = True
-            self._loop.call_soon(self._tell_closed)
+        if not self._is_reporting_closed:
+            self._is_reporting_closed = True
+            self._loop.call_soon(self._report_closed)
         self._closed.append(client.number)
 
-    def _tell_closed(self) -> None:
+    def _report_closed(self) -> None:
         for _ in range(min(CLOSED_A_TURN, len(self._closed))):
             self._dispatch(ClientClosed(self._closed.popleft()))
-        self._is_telling_closed = bool(self._closed)
+        self._is_reporting_closed = bool(self._closed)
         if self._closed:
-            self._loop.call_later(CLOSED_REST_S, self._tell_closed)
+            self._loop.call_later(CLOSED_REST_S, self._report_closed)

@@ -63,10 +63,10 @@ class Gathering:
             return
         self._waiting[connection] = read
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self._hand_on)
+            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self._dispatch_batch)
         elif len(self._waiting) >= min(READS_PER_MS * self.wait_ms, TURN_READS) and not self._is_due:
             self._timer.cancel()
-            self._hand_on_soon()
+            self._dispatch_soon()
 
     def _count_sporadic(self, now_us: int) -> bool:
         """Count a sporadic read, and return whether their rate is high enough for batching."""
@@ -76,10 +76,10 @@ class Gathering:
             self._is_busy, self._count, self._counted_from_us = in_time, 0, now_us
         return self._is_busy
 
-    def _hand_on_soon(self) -> None:
-        self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._hand_on), True
+    def _dispatch_soon(self) -> None:
+        self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._dispatch_batch), True
 
-    def _hand_on(self) -> None:
+    def _dispatch_batch(self) -> None:
         """Dispatch the oldest waiting reads, and schedule the rest for the next loop iterations."""
         self._timer, self._is_due = None, False
         count = len(self._waiting)
@@ -90,7 +90,7 @@ class Gathering:
         if reads:
             self._dispatch(ClientReads(reads))
         if self._waiting:
-            self._hand_on_soon()
+            self._dispatch_soon()
 
     def closed(self, connection: int) -> None:
         """Dispatch a closed connection's waiting read, and drop its state."""

@@ -18,7 +18,7 @@ import msgspec
 from cluster.messages import COORDINATOR_PEER, Peer
 
 FILE_NAME = "metrics-targets.json"
-LOOK_S = 0.25
+POLL_S = 0.25
 
 log = logging.getLogger("kittiwake")
 
@@ -47,11 +47,11 @@ class TargetsFile:
         self._troubled = False
         self._loop = asyncio.get_running_loop()
         self._next: asyncio.TimerHandle | None = None
-        self._look()
+        self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._try()
-        self._next = self._loop.call_later(LOOK_S, self._look)
+        self._next = self._loop.call_later(POLL_S, self._poll)
 
     def close(self) -> None:
         """Stop updating the file, and write an empty target list because the cluster is stopping."""

@@ -127,13 +127,13 @@ class Exporter:
 
     def _app(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         if not self._admits(environ.get("HTTP_AUTHORIZATION", "")):
-            return _say(
+            return _respond(
                 start_response, "401 Unauthorized", b"a bearer token is needed\n", ("WWW-Authenticate", "Bearer")
             )
         if environ["REQUEST_METHOD"] != "GET":
-            return _say(start_response, "405 Method Not Allowed", b"only GET is allowed\n", ("Allow", "GET"))
+            return _respond(start_response, "405 Method Not Allowed", b"only GET is allowed\n", ("Allow", "GET"))
         if not self._places.acquire(blocking=False):
-            return _say(
+            return _respond(
                 start_response, "503 Service Unavailable", b"too many concurrent scrapes\n", ("Retry-After", "1")
             )
         try:
@@ -144,14 +144,16 @@ class Exporter:
                 case "/targets" if self._targets is not None:
                     document = self._on_loop(self._targets)
                     if document is None:
-                        return _say(start_response, "503 Service Unavailable", b"not known yet\n", ("Retry-After", "1"))
-                    return _say(start_response, "200 OK", document, content="application/json")
+                        return _respond(
+                            start_response, "503 Service Unavailable", b"not known yet\n", ("Retry-After", "1")
+                        )
+                    return _respond(start_response, "200 OK", document, content="application/json")
                 case _:
                     pages = "/metrics" if self._targets is None else "/metrics and /targets"
-                    return _say(start_response, "404 Not Found", f"there is {pages}\n".encode())
+                    return _respond(start_response, "404 Not Found", f"there is {pages}\n".encode())
         except (concurrent.futures.TimeoutError, RuntimeError) as error:
             log.info("metrics: no answer: %s", error)
-            return _say(start_response, "503 Service Unavailable", b"the event loop is not responding\n")
+            return _respond(start_response, "503 Service Unavailable", b"the event loop is not responding\n")
         finally:
             self._places.release()
 
@@ -221,7 +223,9 @@ def _add(family: Any, series: Series) -> None:
         family.add_metric(series.labels, series.value)
 
 
-def _say(start_response: Any, status: str, body: bytes, *headers: tuple[str, str], content: str = "") -> list[bytes]:
+def _respond(
+    start_response: Any, status: str, body: bytes, *headers: tuple[str, str], content: str = ""
+) -> list[bytes]:
     content = content or "text/plain; charset=utf-8"
     start_response(status, [("Content-Type", content), ("Content-Length", str(len(body))), *headers])
     return [body]

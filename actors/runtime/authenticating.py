@@ -37,19 +37,19 @@ class Authenticator:
     Passwords are checked one at a time. Directory requests run concurrently.
     """
 
-    def __init__(self, tell: Callable[[Authenticated], None]) -> None:
+    def __init__(self, emit: Callable[[Authenticated], None]) -> None:
         """`emit` receives each result, and is called from both the hashing thread and the event loop."""
-        self._tell = tell
+        self._emit = emit
         self._loop = asyncio.get_running_loop()
-        self._hashing = ThreadPoolExecutor(1, "authenticating", initializer=_step_back)
-        self._asking: set[asyncio.Task[None]] = set()
+        self._hashing = ThreadPoolExecutor(1, "authenticating", initializer=_lower_priority)
+        self._requests: set[asyncio.Task[None]] = set()
 
     def check(self, connection: int, check: Any) -> None:
         """Start a login check in the background."""
         if isinstance(check, DirectoryCheck):
             task = self._loop.create_task(self._ask(connection, check))
-            self._asking.add(task)
-            task.add_done_callback(self._asking.discard)
+            self._requests.add(task)
+            task.add_done_callback(self._requests.discard)
         else:
             self._hashing.submit(self._hash, connection, check)
 
@@ -59,7 +59,7 @@ class Authenticator:
         except Exception as error:  # for example MemoryError
             log.error("a login could not be checked, and is refused", exc_info=error)
             result = None
-        self._tell(Authenticated(connection, result))
+        self._emit(Authenticated(connection, result))
 
     async def _ask(self, connection: int, check: DirectoryCheck) -> None:
         try:
@@ -67,16 +67,16 @@ class Authenticator:
         except Exception as error:  # always reply, or the login would hold its check slot forever
             log.error("the user directory could not be queried", exc_info=error)
             answer = DirectoryAnswer(failure=type(error).__name__)
-        self._tell(Authenticated(connection, answer))
+        self._emit(Authenticated(connection, answer))
 
     def close(self) -> None:
         """Cancel the pending checks."""
         self._hashing.shutdown(wait=False, cancel_futures=True)
-        for task in self._asking:
+        for task in self._requests:
             task.cancel()
 
 
-def _step_back() -> None:
+def _lower_priority() -> None:
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
 

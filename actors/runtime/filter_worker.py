@@ -30,14 +30,14 @@ log = logging.getLogger("kittiwake")
 class FilterWorker:
     """Executes ParseFilter instructions one at a time, and passes each FilterParsed to `emit` from a thread."""
 
-    def __init__(self, tell: Callable[[FilterParsed], None]) -> None:
-        self._tell = tell
+    def __init__(self, emit: Callable[[FilterParsed], None]) -> None:
+        self._emit = emit
         self._thread = ThreadPoolExecutor(1, "filters")
         self._process: subprocess.Popen[bytes] | None = None
 
     def parse(self, user: str, task: Any) -> None:
         """Queue a parsing task."""
-        self._thread.submit(lambda: self._tell(FilterParsed(user, self._result(task))))
+        self._thread.submit(lambda: self._emit(FilterParsed(user, self._result(task))))
 
     def close(self) -> None:
         """Cancel the queued tasks and stop the subprocess."""

@@ -277,7 +277,7 @@ class Lanes:
         link = self._owners.pop(protocol, None)
         if link is None:
             if self._runs():
-                self._redial_unborn(reason)
+                self._redial_unconnected(reason)
             return
         link.protocol = None
         link.lane.disconnect()
@@ -289,7 +289,7 @@ class Lanes:
         if link.member is not None and self._runs():
             link.dialling = self._run(self._dial_later(link))
 
-    def _redial_unborn(self, reason: str) -> None:
+    def _redial_unconnected(self, reason: str) -> None:
         """Redial every unconnected link, because a connection that failed in its handshake is not tied to a link."""
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):

@@ -32,7 +32,7 @@ class Supervisor(Protocol):
 class SessionWriter(Protocol):
     """Writes a connection point's durable sessions and valid publications."""
 
-    def write(self, portion: Store) -> None:
+    def write(self, batch: Store) -> None:
         """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""
         ...
 

@@ -139,9 +139,9 @@ class Shell:
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
         """The coordinator's data directory, used to distinguish a full disk from other write errors."""
-        self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.tell(DiskFull(is_full)))
+        self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.post(DiskFull(is_full)))
         self._postponed: list[Instruction] = []
-        self._filter_worker = FilterWorker(self.tell)
+        self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
         self.lanes = Lanes(own, secret, dispatch=self.dispatch, runs=lambda: not self._stopped, turn_ns=turn_ns)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
@@ -169,14 +169,14 @@ class Shell:
         """Return the number of bytes that connected peers have not yet acknowledged."""
         return self.lanes.held_bytes()
 
-    def tell(self, event: Event) -> None:
+    def post(self, event: Event) -> None:
         """Schedule an event for dispatch on the event loop. Thread-safe."""
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self.dispatch, event)
 
     def stored(self, upto: int) -> None:
         """Report that the session store's write batches up to `upto` are durable. Thread-safe."""
-        self.tell(Stored(upto))
+        self.post(Stored(upto))
 
     def store_failed(self, error: BaseException) -> None:
         """Fail the shell because sessions or output cannot be written. Thread-safe."""

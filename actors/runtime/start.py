@@ -223,7 +223,7 @@ async def start_role(
             shell.companions.append(exporter)
             metrics_address = exporter.address
         if serves_clients:
-            shell.login_checker = Authenticator(shell.tell)
+            shell.login_checker = Authenticator(shell.post)
         restored = _open_files(shell, peer, incarnation, config, secret)
     except (OSError, ConfigError, StoreError, OutputError):
         await shell.stop()
@@ -320,7 +320,7 @@ def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secr
     from cluster.output.manifest import Claim
 
     claim = Claim(hashlib.sha256(secret).hexdigest()[:16], incarnation)
-    output = OutputWriter(config, slot, claim, tell=shell.tell, failed=shell.store_failed)
+    output = OutputWriter(config, slot, claim, emit=shell.post, failed=shell.store_failed)
     shell.output = output
     return output.marks()
 

@@ -32,7 +32,7 @@ WORKER, RAYLET = "ray::", "raylet"
 """The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3
 """How long to wait for a port with an unknown holder. An exiting process no longer lists its open files."""
-LOOK_S = 0.05
+POLL_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
 SHOWN = 60  # characters of a command line shown in errors
 
@@ -56,7 +56,7 @@ async def check_start(config: Config) -> None:
             seen, since = trouble, loop.time()
         if loop.time() - since >= patience_s:
             raise KittiwakeError(trouble)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
 
 
 def check_folder(folder: Path, setting: str) -> None:

@@ -18,7 +18,7 @@ log = logging.getLogger("kittiwake")
 
 
 @contextlib.contextmanager
-def ray_output(*, tell_deaths: bool) -> Iterator[None]:
+def ray_output(*, show_deaths: bool) -> Iterator[None]:
     """Filter Ray's output within the block. Log lines about dead processes appear only with `show_deaths`."""
     from ray._private import worker
 
@@ -32,7 +32,7 @@ def ray_output(*, tell_deaths: bool) -> Iterator[None]:
         if data.get("pid") == "raylet":
             log.debug("Ray: %s", lines)
             return
-        if not tell_deaths:
+        if not show_deaths:
             lines = [line for line in lines if f" {deaths.name}: " not in line]
         if lines:
             original({**data, "lines": lines, "is_err": True}, *arguments, **options)

@@ -125,13 +125,13 @@ class OutputWriter:
         slot: int,
         claim: Claim,
         *,
-        tell: Callable[[Event], None],
+        emit: Callable[[Event], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         """Take over the slot's log. Raises OutputError or OSError."""
         self._config = config.output
         self._claim = claim
-        self._tell = tell
+        self._emit = emit
         self._failed = failed
         self._disk, self._local = output_places(config)
         self._holds = join(self._local)
@@ -186,7 +186,7 @@ class OutputWriter:
                 self._writer.name_clients(names, ended)
             case ReadOutput():
                 self._writer.sync()
-                self._tell(self.marks())
+                self._emit(self.marks())
             case SealOutput():
                 self._seal_asked = True
                 self._wake_seal.set()
@@ -208,7 +208,7 @@ class OutputWriter:
             self._full = True
             reason = f"overloaded: not in the matched output, {error.strerror or error}"
             for one in batch:
-                self._tell(NotStored(one.number, one.matched.rows, reason))
+                self._emit(NotStored(one.number, one.matched.rows, reason))
             return
         self._number = batch[-1].number
         self._full = False
@@ -238,15 +238,15 @@ class OutputWriter:
             self._failed(error)
 
     def _sync_loop(self) -> None:
-        told = 0
+        reported = 0
         while not self._stopping:
             self._wake_sync.wait()
             self._wake_sync.clear()
             wanted, number = self._wanted, self._number
-            if wanted > told:
+            if wanted > reported:
                 self._writer.sync()
-                told = number
-                self._tell(Stored(number))
+                reported = number
+                self._emit(Stored(number))
 
     def _seal_loop(self) -> None:
         rotated_s = time.monotonic()
@@ -263,13 +263,13 @@ class OutputWriter:
                 if due and full is None:
                     rotated_s = now_s
                 # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
-                sealed = self._writer.seal_all(self._breathe)
+                sealed = self._writer.seal_all(self._yield_and_rotate)
                 if full is not None:
                     raise full
                 self._full = self._full and not sealed
                 if asked:
                     self._seal_asked = False
-                    self._tell(OutputSealed())
+                    self._emit(OutputSealed())
                 if not stopping:
                     if sealed or now_s - tidied_s >= TIDY_S:
                         tidied_s = now_s
@@ -283,7 +283,7 @@ class OutputWriter:
                 log.warning("matched output: %s; trying again in %g s", error, FULL_S)
                 if not stopping:
                     time.sleep(FULL_S)
-            self._tell_state()
+            self._emit_state()
             if stopping:
                 return
 
@@ -297,7 +297,7 @@ class OutputWriter:
             raise
         return None
 
-    def _breathe(self) -> None:
+    def _yield_and_rotate(self) -> None:
         """Yield the GIL to the event loop, and rotate the write-ahead file if it has filled up meanwhile."""
         time.sleep(0)
         if self._writer.open_bytes >= self._config.segment_bytes:
@@ -318,14 +318,14 @@ class OutputWriter:
             if path not in known:
                 log.warning("matched output: %s is left as it is, and not merged: %s", path, reason)
 
-    def _tell_state(self) -> None:
+    def _emit_state(self) -> None:
         writer = self._writer
         pending = max(writer.next - writer.log.manifest.next, 0)
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
         state = OutputState(*sealed, self._errors, self._full, pending)
         if state != self._state:
             self._state = state
-            self._tell(state)
+            self._emit(state)
 
     def _adopt_left(self) -> None:
         slots, self._adopt = self._adopt, None

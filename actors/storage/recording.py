@@ -69,11 +69,11 @@ class Recorder:
         rows, self._rows, self._first_s = self._rows, [], None
         self.folder.mkdir(parents=True, exist_ok=True)
         write(self.folder / name, rows)
-        self._make_room(name)
+        self._enforce_size_limit(name)
 
     close = flush
 
-    def _make_room(self, newest: str) -> None:
+    def _enforce_size_limit(self, newest: str) -> None:
         """Delete files until the total fits `bytes_max`: first those dated in the future, then the oldest."""
         files = sorted(self.folder.glob(f"{PREFIX}*.parquet"), key=lambda path: (path.name <= newest, path.name))
         sizes = {path: path.stat().st_size for path in files}

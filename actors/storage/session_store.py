@@ -101,7 +101,7 @@ def dead_letters_path(directory: Path, slot: int) -> Path:
     return directory / f"dead-letters-{slot}.jsonl"
 
 
-def forget_sessions(directory: Path) -> None:
+def delete_sessions(directory: Path) -> None:
     """Delete the session databases of all slots, but not the dead letters. The connection points must be stopped."""
     for path in directory.glob("sessions-*.db*"):
         path.unlink(missing_ok=True)
@@ -339,9 +339,9 @@ class Writer:
         self._thread = threading.Thread(target=self._run, name="session store", daemon=True)
         self._thread.start()
 
-    def write(self, portion: Store) -> None:
+    def write(self, batch: Store) -> None:
         """Queue a write batch behind all earlier ones."""
-        self._waiting.put(portion)
+        self._waiting.put(batch)
 
     def close(self) -> None:
         """Write the queued batches unless the disk is full, then stop the thread and close the store."""
@@ -353,16 +353,16 @@ class Writer:
 
     def _run(self) -> None:
         while True:
-            portions, ended = self._take()
-            if portions:
+            batches, ended = self._take()
+            if batches:
                 try:
-                    if not self._write([write for portion in portions for write in portion.writes]):
+                    if not self._write([write for batch in batches for write in batch.writes]):
                         log.warning("the disk is still full: what was not acknowledged yet is not stored")
                         return
                 except BaseException as error:
                     self._failed(error)
                     return
-                self._stored(portions[-1].number)
+                self._stored(batches[-1].number)
             if ended:
                 return
 
@@ -385,12 +385,12 @@ class Writer:
 
     def _take(self) -> tuple[list[Store], bool]:
         """Block until a batch is queued, then return all queued batches and whether the writer has been closed."""
-        portions: list[Store] = []
+        batches: list[Store] = []
         one = self._waiting.get()
         while one is not None:
-            portions.append(one)
+            batches.append(one)
             try:
                 one = self._waiting.get_nowait()
             except queue.Empty:
-                return portions, False
-        return portions, True
+                return batches, False
+        return batches, True

@@ -31,7 +31,7 @@ from cluster.users.permission import role_warnings
 
 LOCK_S = 20.0
 """Timeout for acquiring the lock on the users file."""
-LOOK_S = 1.0
+POLL_S = 1.0
 AGAIN_S = 0.1
 """Interval between attempts to reach a starting coordinator."""
 
@@ -129,7 +129,7 @@ class UsersFile:
             self.check()
             try:
                 if self._path.exists():
-                    await self._hand_over(admin)
+                    await self._send(admin)
                 else:
                     self._version = (await admin.users(b""))["version"]
                 break
@@ -143,21 +143,21 @@ class UsersFile:
     async def keep(self, admin: Admin) -> None:
         """Send every change of the file to the coordinator, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             try:
-                await self._look(admin)
+                await self._poll(admin)
             except (KittiwakeError, OSError):
                 self._is_due = True  # the coordinator is being replaced, or the folder is unavailable
 
-    async def _look(self, admin: Admin) -> None:
+    async def _poll(self, admin: Admin) -> None:
         if not self._version and stamp_of(self._path) is None:
             return  # there are no users
         state = await admin.users()
         known = state["version"] == self._version and state["failed"] == self._failed
         if not known or self._is_due or self._reader.has_changed:
-            await self._hand_over(admin)
+            await self._send(admin)
 
-    async def _hand_over(self, admin: Admin) -> None:
+    async def _send(self, admin: Admin) -> None:
         async with locked(self._path):
             try:
                 document = await asyncio.to_thread(self._reader.read)

@@ -18,7 +18,7 @@ import ray
 from actors.runtime.node import available_cores
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
-from actors.storage.session_store import forget_sessions
+from actors.storage.session_store import delete_sessions
 from actors.storage.store import CoordinatorStore, store_path
 from actors.supervision.processes import actor_options, cores_of_nodes, leave, node_address, node_id
 from actors.supervision.roles import RoleActor
@@ -128,10 +128,10 @@ class ActiveCoordinator:
         directory = self._settings.directory
         store = CoordinatorStore(store_path(directory), fresh=fresh)
         if fresh:
-            from actors.supervision.autoscaling import forget_autoscaler
+            from actors.supervision.autoscaling import delete_autoscaler_state
 
-            forget_sessions(directory)
-            forget_autoscaler(directory)
+            delete_sessions(directory)
+            delete_autoscaler_state(directory)
         return store
 
     def _make_process(self, name: str) -> Any:
@@ -161,7 +161,9 @@ class ActiveCoordinator:
         from autoscaler.policy import ScalingPolicy
 
         policy = msgspec.json.decode(self._policy, type=ScalingPolicy)
-        return Autoscaling(self._machine, policy, self._settings.directory, placeable=self._room, cores=self._cores)
+        return Autoscaling(
+            self._machine, policy, self._settings.directory, placeable=self._free_slices, cores=self._cores
+        )
 
     async def _keep(self, standby: Standby) -> None:
         """Maintain a standby, starting only once the cluster is serving so as not to slow down its startup."""
@@ -175,7 +177,7 @@ class ActiveCoordinator:
         known.pop("standby_pid", None)
         self._machine.process = known if pid is None else {**known, "standby_pid": pid}
 
-    def _room(self) -> int | None:
+    def _free_slices(self) -> int | None:
         """Return how many more slices fit on an external Ray cluster, or None for a private Ray. Blocking.
 
         Spares count as available. Free CPUs are summed over all nodes, so fragmentation can make this an overestimate.

@@ -76,7 +76,7 @@ class Autoscaling:
         self._placeable = placeable
         self._count_cores = cores
         self._record = record
-        self._room: int | None = None
+        self._free_slices: int | None = None
         self._cores: Mapping[str, float] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._observer = Observer(round(policy.metrics_interval_s * 1000))
@@ -134,8 +134,8 @@ class Autoscaling:
         if self._machine.state is not State.SERVING:
             return
         if self._asking is None or self._asking.done():
-            self._asking = asyncio.get_running_loop().create_task(self._ask_for_room())
-        signals = self._observer.signals(self._machine.observed(), placeable=self._room, cores=self._cores)
+            self._asking = asyncio.get_running_loop().create_task(self._refresh_capacity())
+        signals = self._observer.signals(self._machine.observed(), placeable=self._free_slices, cores=self._cores)
         if self._record:
             self._files.submit(self._recorded, now_s, signals)
         self._follow()
@@ -145,11 +145,11 @@ class Autoscaling:
         decision = self._controller.last
         if decision is not None and decision is not before:
             self._decision_metrics.add(decision)
-            self._tell()
+            self._log_decision()
         if self._controller.memory() != self._memory:
-            self._remember()
+            self._save_state()
 
-    def _tell(self) -> None:
+    def _log_decision(self) -> None:
         """Log the notes of the newest decision, and its advice where the policy's mode is `advise`."""
         (entry,) = self._controller.entries(1)
         for note in entry.decision.notes:
@@ -196,9 +196,9 @@ class Autoscaling:
             self._controller.ended(operation.state, operation.reason)
         self._operation = None
 
-    async def _ask_for_room(self) -> None:
+    async def _refresh_capacity(self) -> None:
         with contextlib.suppress(Exception):  # if Ray is briefly unavailable, keep the last known values
-            self._room = await asyncio.to_thread(self._placeable)
+            self._free_slices = await asyncio.to_thread(self._placeable)
             self._cores = await asyncio.to_thread(self._count_cores)
 
     def _new(self) -> Controller:
@@ -208,7 +208,7 @@ class Autoscaling:
 
     # Files -------------------------------------------------------------------------------------------------------
 
-    def _remember(self) -> None:
+    def _save_state(self) -> None:
         self._memory = self._controller.memory()
         self._files.submit(write_memory, self._memory_path, self._memory)
 
@@ -245,14 +245,14 @@ class Autoscaling:
             case _:
                 raise KittiwakeError(f"autoscaler: {arguments!r}; allowed are explain, pause, resume and mode")
         if self._controller.memory() != self._memory:
-            self._remember()
+            self._save_state()
         count = arguments.get("count", SHOWN)
         if not isinstance(count, int) or isinstance(count, bool) or count < 0:
             raise KittiwakeError(f"count: {count!r} is not a whole number from 0 on")
         return {**document(self._controller, count, self._policy.timezone), "trouble": self._trouble}
 
 
-def forget_autoscaler(directory: Path) -> None:
+def delete_autoscaler_state(directory: Path) -> None:
     """Delete the autoscaler's saved state, such as its mode and pause. Recorded signals are kept."""
     (directory / MEMORY).unlink(missing_ok=True)
 

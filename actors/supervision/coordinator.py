@@ -153,14 +153,14 @@ class CoordinatorActor:
             self._active = None
             raise
 
-    def _standby(self, told: Callable[[int | None], None]) -> Standby:
+    def _standby(self, on_change: Callable[[int | None], None]) -> Standby:
         own = self._arguments[3]
 
         def make(name: str) -> Any:
             options = actor_options(name, self._settings, own, max_restarts=-1, near=node_id())
             return ray.remote(CoordinatorActor).options(**options).remote(*self._arguments)
 
-        return Standby(other_name(_name()), ray.get_actor, make, ray.kill, told)
+        return Standby(other_name(_name()), ray.get_actor, make, ray.kill, on_change)
 
     async def stands_by(self) -> int:
         """Return this process's pid once it is ready to take over, or 0 if it cannot take over from its node."""

@@ -47,9 +47,9 @@ class RoleActor:
         self._shell: Shell | None = None
         self._stopped = asyncio.Event()
         self._loading = asyncio.Lock()
-        self._portions = [(MATCHER, _load_matcher)]
+        self._loaders = [(MATCHER, _load_matcher)]
         if writes:
-            self._portions.append((EXIT_POINT, _load_output))
+            self._loaders.append((EXIT_POINT, _load_output))
 
     async def start(
         self,
@@ -96,11 +96,11 @@ class RoleActor:
     async def _load(self) -> None:
         """Load the modules of this slice's layer, or of all layers while it is a spare."""
         await self.begin()
-        for layer, portion in self._portions:
+        for layer, load in self._loaders:
             if self._layer in (None, layer):
                 async with self._loading:
                     if self._layer in (None, layer):  # `start` may have run while waiting for the lock
-                        await asyncio.to_thread(portion)
+                        await asyncio.to_thread(load)
         if self._layer is None:
             prepare_process()
 

@@ -44,13 +44,13 @@ class Standby:
         find: Callable[[str], Any],
         make: Callable[[str], Any],
         kill: Callable[[Any], None],
-        told: Callable[[int | None], None],
+        on_change: Callable[[int | None], None],
     ) -> None:
         self._name = name
         self._find = find
         self._make = make
         self._kill = kill
-        self._told = told
+        self._on_change = on_change
 
     async def run(self) -> None:
         """Create the standby if it is missing, and replace one that cannot take over. Runs until cancelled."""
@@ -73,8 +73,8 @@ class Standby:
             with contextlib.suppress(Exception):
                 await asyncio.to_thread(self._kill, actor)
             return
-        self._told(pid)
+        self._on_change(pid)
         try:
             await call(actor.last)
         finally:
-            self._told(None)
+            self._on_change(None)

@@ -139,7 +139,7 @@ class RaySupervisor:
     async def _begin(self, peer: Peer, incarnation: int, client_address: str, making: asyncio.Task[Any]) -> None:
         try:
             actor = await making
-            loading = self._run(self._tell_loading(peer, incarnation, actor))
+            loading = self._run(self._report_loading(peer, incarnation, actor))
             try:
                 await self._start(actor, peer, incarnation, client_address)
             finally:
@@ -152,7 +152,7 @@ class RaySupervisor:
                 self.failures.append(f"{peer}: {reason}")
                 self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
 
-    async def _tell_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
+    async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
         """Dispatch Loads while a starting process keeps using CPU. Loading can take minutes on a very busy machine."""
         before_s = 0.0
         while True:

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.query import Area, MapQuery
 from cluster.config import SHIPPED_OUTLINES, WebSettings
 from cluster.errors import ConfigError, FilterError
 from cluster.readings.limits import Limit, load_limits
@@ -83,7 +83,7 @@ class About:
             raise ConfigError(f"web.readings.timezone: {names.timezone!r} is not a time zone, such as Europe/Madrid")
         try:
             for quantity in (names.station, *self.quantities):
-                MapQuestion(quantity, Area(0, 0, 0, 0)).filter(names.latitude, names.longitude)
+                MapQuery(quantity, Area(0, 0, 0, 0)).filter(names.latitude, names.longitude)
         except FilterError as error:
             raise ConfigError(f"web.readings or web.quantities: {error}") from error
 

@@ -12,7 +12,7 @@ import heapq
 import msgspec
 from aiohttp import web
 
-from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.series import Crossing
 from actors.web.portal.viewers import Portal
 
@@ -45,12 +45,12 @@ class Alarms:
             return web.json_response({"error": str(error)}, status=400)
         if self._slots.locked():
             return web.json_response({"error": "too many requests for alarms at a time"}, status=503)
-        question = MapQuestion(query.quantity, query.area)
+        area = MapQuery(query.quantity, query.area)
         stations = self._portal.city[query.quantity]
         found: list[Crossing] = []
         async with self._slots:
             for count, series in enumerate(list(stations.series.values()), 1):
-                if question.covers(series.newest.latitude, series.newest.longitude):
+                if area.covers(series.newest.latitude, series.newest.longitude):
                     found += series.crossings(query.limit, query.hours, self._portal.needed, stations.clock_s or 0)
                 if count % STATIONS_A_TURN == 0:
                     await asyncio.sleep(0)

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.commands.asking import read_status
+from actors.commands.admin_client import read_status
 from actors.listener.certificate_files import certificates_in, hosts_of
 from actors.startup.run_files import read_run_file
 from cluster.client import Client, Connector, connect

@@ -82,7 +82,7 @@ class Feed:
                 for task in outdated:
                     task.cancel()
                 await asyncio.wait(outdated)
-                self._portal.forget_readings()
+                self._portal.clear_readings()
 
     async def _permission_changes(self) -> AsyncIterator[None]:
         """Yield once at the start, and again whenever the web user's receive permission changes.
@@ -156,20 +156,20 @@ class Feed:
 
     async def _subscribe(self, client: Client, picture: Picture) -> None:
         """Keep a picture's subscription open until cancelled."""
-        question, columns = picture.question, self._columns
-        text = question.filter(columns.latitude, columns.longitude)
+        query, columns = picture.query, self._columns
+        text = query.filter(columns.latitude, columns.longitude)
         while True:
-            fill = self._filling(question.quantity)
+            fill = self._filling(query.quantity)
             try:
                 async with await client.subscribe(text, policy="drop_oldest", initial="valid") as subscription:
                     await subscription.caught_up()
                     await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also lets `_read` run
-                    self._incomplete.add(question.quantity)
+                    self._incomplete.add(query.quantity)
                     self._portal.complete(picture)
                     self._changed()
                     await subscription.take()  # only waits for the subscription to fail; `_read` gets the notifications
             except (FilterError, RefusedError) as error:
-                self._warn(f"the map gets no readings of {question.quantity}: {error}")
+                self._warn(f"the map gets no readings of {query.quantity}: {error}")
                 self._portal.complete(picture, refused=True)
                 self._changed()
             await asyncio.sleep(REFUSED_RETRY_S)
@@ -181,7 +181,7 @@ class Feed:
                 for notification in notifications:
                     self._take(notification)
                 if losses != (losses := client.reconnections + sum(client.dropped.values())):
-                    self._incomplete.update(question.quantity for question in self._portal.pictures)
+                    self._incomplete.update(query.quantity for query in self._portal.pictures)
                 self._changed()
 
     def _take(self, notification: Notification) -> None:

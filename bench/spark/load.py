@@ -70,7 +70,7 @@ class Load:
         config = Config(
             data_directory=str(folder), output=OutputSettings(path=str(folder), segment_age_s=segment_age_s)
         )
-        self._writer = OutputWriter(config, slot, Claim("bench", 1), tell=self._tell, failed=self._failed)
+        self._writer = OutputWriter(config, slot, Claim("bench", 1), emit=self._tell, failed=self._failed)
         self._rows = 0
         self._number = 0
 

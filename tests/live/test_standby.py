@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.asking import read_run_file
+from actors.commands.admin_client import read_run_file
 from actors.launch import Broker, launch
 from bench.common.process import is_actor, started_at
 from cluster.config import ClientPort, Config, RaySettings

@@ -55,7 +55,7 @@ def main(directory: str, incarnation: int) -> None:
         os._exit(70)
 
     config = Config(data_directory=directory, output=OUTPUT)
-    writer = OutputWriter(config, 3, Claim("run", incarnation), tell=tell, failed=failed)
+    writer = OutputWriter(config, 3, Claim("run", incarnation), emit=tell, failed=failed)
     writer.perform(NameOutputClients([(7, "lab")], []))
     first = writer.marks().marks.upto.get(("p", 1), 0) + 1
     number = 0

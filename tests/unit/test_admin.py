@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors.commands import asking
+from actors.commands import admin_client
 from actors.startup.run_files import RunFile
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS
@@ -55,8 +55,8 @@ def test_one_sentence_says_what_stop_swap_stops(
     for strategy in ("stop_swap", "waves"):
         operation = {"number": 1, "state": "running", "strategy": strategy}
         coordinator = Coordinator({"operation": 1}, {"operations": [operation]})
-        monkeypatch.setattr(asking, "_ask", lambda run, question, coordinator=coordinator: coordinator.ask(question))
-        admin = asking.admin_of(RunFile("", 0, "", 0, "", []))
+        monkeypatch.setattr(admin_client, "_ask", lambda run, request, to=coordinator: to.ask(request))
+        admin = admin_client.admin_of(RunFile("", 0, "", 0, "", []))
         assert asyncio.run(admin.scale(matchers=3, wait=False)) == operation
     (sentence,) = caplog.messages
     assert sentence == STOP_SWAP_STOPS

@@ -28,7 +28,7 @@ ROLE: Final = "operator"
 LOGIN_S = 12 * 3600.0
 LOGINS_MAX: Final = 1_000
 """Maximum number of active logins. Beyond it, the oldest is logged out."""
-JUDGING_MAX = 16
+PENDING_MAX = 16
 """Maximum logins in progress; further ones are refused immediately. One address may use a quarter of them."""
 REFUSAL_S = 1.0
 """Minimum duration of a refused login, so that timing does not reveal which user names exist."""
@@ -57,7 +57,7 @@ class Access:
         self._config = config
         self._users = KnownUsers(config)
         self._logins: dict[str, OperatorLogin] = {}
-        self._judging: list[str] = []
+        self._pending: list[str] = []
         self._hashing = asyncio.Lock()
 
     async def gate(self) -> Gate:
@@ -74,7 +74,7 @@ class Access:
             if login is None or time.time() >= login.ends_s:
                 raise AccessDenied("the key is wrong or of an earlier start, or the login has ended")
             if login.version != (version := gate.version):
-                await self._judge(gate, login.request)
+                await self._validate(gate, login.request)
                 login.version = version
         except AccessDenied:
             self.log_out(token)
@@ -86,18 +86,18 @@ class Access:
         gate = await self.gate()
         if gate.is_open:
             raise AccessDenied("this cluster has no users; the console opens with its key")
-        if len(self._judging) >= JUDGING_MAX or self._judging.count(address) >= JUDGING_MAX // 4:
+        if len(self._pending) >= PENDING_MAX or self._pending.count(address) >= PENDING_MAX // 4:
             raise AccessDenied("too many logins at once; try again in a few seconds")
         request, version = LoginRequest(user, password, "/console", address), gate.version
         refusal_s = time.monotonic() + REFUSAL_S
-        self._judging.append(address)
+        self._pending.append(address)
         try:
-            admitted = await self._judge(gate, request)
+            admitted = await self._validate(gate, request)
         except AccessDenied:
             await asyncio.sleep(refusal_s - time.monotonic())
             raise
         finally:
-            self._judging.remove(address)
+            self._pending.remove(address)
         ends_s = min(time.time() + LOGIN_S, float("inf") if admitted.ends_ms is None else admitted.ends_ms / 1000)
         token = secrets.token_urlsafe(32)
         self._logins[token] = OperatorLogin(admitted.permission.user, request, ends_s, version)
@@ -109,7 +109,7 @@ class Access:
         """Invalidate a login token, if it exists."""
         self._logins.pop(token, None)
 
-    async def _judge(self, gate: Gate, request: LoginRequest) -> LoggedIn:
+    async def _validate(self, gate: Gate, request: LoginRequest) -> LoggedIn:
         now_ms = time.time_ns() // 1_000_000
         outcome = gate.login(request, now_ms)
         if isinstance(outcome, PasswordCheck):

@@ -94,7 +94,7 @@ def size_screen(samples: Sequence[LoadSample], explained: Document | None, opera
     """Return the Size screen. `explained` is the autoscaler's explanation, or None without an autoscaler."""
     entries = [] if explained is None else explained["decisions"]
     reasons = {one["layer"]: one for one in entries[-1]["decision"]["layers"]} if entries else {}
-    told = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
+    notable = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
     return {
         "times": [round(one.at_s, 1) for one in samples],
         "publications_per_s": [one.publications_per_s for one in samples],
@@ -111,7 +111,7 @@ def size_screen(samples: Sequence[LoadSample], explained: Document | None, opera
         ],
         "grid": next((one.grid for one in reversed(samples) if one.grid is not None), None),
         "autoscaler": explained and {name: explained[name] for name in ("policy", "mode", "paused", "trouble")},
-        "decisions": [_decision(entry) for entry in reversed(told[-CHANGES_SHOWN:])],
+        "decisions": [_decision(entry) for entry in reversed(notable[-CHANGES_SHOWN:])],
         "operations": [_operation(operation) for operation in reversed(operations[-CHANGES_SHOWN:])],
     }
 

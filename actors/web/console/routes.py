@@ -21,7 +21,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from actors.commands.asking import open_admin
+from actors.commands.admin_client import open_admin
 from actors.startup.run_files import running
 from actors.web.console import trying, why
 from actors.web.console.access import Access, AccessDenied, OperatorLogin
@@ -107,8 +107,8 @@ class _Console:
         name = request.match_info["name"]
         try:
             if name == "login":
-                said, address = await _body(request, _Login), visitor_address(request, self._config.web)
-                return _json({"token": await self._access.log_in(said.user, said.password, address)})
+                credentials, address = await _body(request, _Login), visitor_address(request, self._config.web)
+                return _json({"token": await self._access.log_in(credentials.user, credentials.password, address)})
             login = await self._access.admit(_token(request))
             if name == "listen":
                 return await self._listen(request, login)
@@ -195,7 +195,7 @@ class _Console:
         headers = {**NO_STORE, "Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"}
         response = web.StreamResponse(headers=headers)
 
-        async def tell(frame: Document) -> None:
+        async def send(frame: Document) -> None:
             await self._access.admit(_token(request))
             await response.write(msgspec.json.encode(frame) + b"\n")
 
@@ -203,7 +203,7 @@ class _Console:
             with contextlib.suppress(ConnectionError):  # the browser has disconnected
                 await response.prepare(request)
                 try:
-                    await trying.listen(self._site.connect(**options), parsed, rule, tell)
+                    await trying.listen(self._site.connect(**options), parsed, rule, send)
                 except KittiwakeError as error:
                     await response.write(msgspec.json.encode({"error": str(error)}) + b"\n")
         return response

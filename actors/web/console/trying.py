@@ -55,11 +55,11 @@ def _canonical(parsed: Filter, rule: Query | None) -> str:
 async def last_publications(config: Config) -> list[SeenPublication]:
     """Return up to SAMPLE_ROWS and about SAMPLE_BYTES of the most recent publications, newest first."""
     sample: list[SeenPublication] = []
-    room = SAMPLE_BYTES
+    budget = SAMPLE_BYTES
     async for page, size in pages_backwards(config):
         sample += page
-        room -= size
-        if len(sample) >= SAMPLE_ROWS or room <= 0:
+        budget -= size
+        if len(sample) >= SAMPLE_ROWS or budget <= 0:
             break
     return sorted(sample, key=lambda one: -one.accepted_us)[:SAMPLE_ROWS]
 
@@ -92,7 +92,7 @@ async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequen
 
 
 async def listen(
-    client: Client, parsed: Filter, rule: Query | None, tell: Callable[[Document], Awaitable[None]]
+    client: Client, parsed: Filter, rule: Query | None, send: Callable[[Document], Awaitable[None]]
 ) -> None:
     """Subscribe, and send the match count and newest matches every LIVE_FRAME_S, up to LIVE_MAX matches."""
     newest: deque[Notification] = deque(maxlen=SHOWN)
@@ -102,13 +102,13 @@ async def listen(
     async with client:
         subscription = await client.subscribe(text, policy="drop_oldest")  # never blocks a publisher
         while count < LIVE_MAX and not subscription.closed:
-            await tell(_live_frame(count, newest, parsed.attributes))
+            await send(_live_frame(count, newest, parsed.attributes))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LIVE_FRAME_S):
                     while count < LIVE_MAX and (taken := await subscription.take(LIVE_MAX - count)):
                         count += len(taken)
                         newest += taken
-    await tell(_live_frame(count, newest, parsed.attributes))
+    await send(_live_frame(count, newest, parsed.attributes))
 
 
 def _live_frame(count: int, newest: Sequence[Notification], first: frozenset[str]) -> Document:

@@ -31,14 +31,14 @@ class SharedAnswers:
     async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
         """Return the result of `ask`, sharing a call for this key that is running or finished within `keep_s`."""
 
-        def forget_later(done: asyncio.Future[T]) -> None:
+        def expire_later(done: asyncio.Future[T]) -> None:
             if not done.cancelled():
                 done.exception()  # retrieve the exception, or asyncio logs it if all callers have gone
             done.get_loop().call_later(keep_s, self._answers.pop, key)
 
         if key not in self._answers:
             self._answers[key] = asyncio.ensure_future(ask())
-            self._answers[key].add_done_callback(forget_later)
+            self._answers[key].add_done_callback(expire_later)
         answer: T = await asyncio.shield(self._answers[key])
         return answer
 

@@ -39,7 +39,7 @@ T = TypeVar("T")
 log = logging.getLogger("kittiwake")
 
 FOLDER: Final = "history"
-LOOK_S = 1.0
+POLL_S = 1.0
 STEP_ROWS = 50_000
 """Rows read from one slot before moving on to the next slot."""
 RECENT_MAX: Final = 300
@@ -114,7 +114,7 @@ class History:
                 await self.catch_up()
             except (KittiwakeError, OSError, sqlite3.Error) as error:
                 self._warn(f"is not up to date: {error}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def catch_up(self) -> None:
         """Index everything committed to the output. Raises OutputError, OSError or sqlite3.Error."""

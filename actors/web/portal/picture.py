@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from actors.web.portal.question import MapQuestion
+from actors.web.portal.query import MapQuery
 from actors.web.portal.series import StationRow
 from actors.web.portal.stations import Stations
 
@@ -21,9 +21,9 @@ from actors.web.portal.stations import Stations
 class Picture:
     """The stations that match one map query. `city` holds the stations of every quantity."""
 
-    def __init__(self, number: int, question: MapQuestion, city: Mapping[str, Stations], now_ms: int) -> None:
+    def __init__(self, number: int, query: MapQuery, city: Mapping[str, Stations], now_ms: int) -> None:
         self.number = number
-        self.question = question
+        self.query = query
         self.whole = False
         """Whether it is ready to be shown: its subscription has delivered all retained readings, or has failed."""
         self.refused = False
@@ -32,7 +32,7 @@ class Picture:
         self.wanted_ms = now_ms
         """When it last had a viewer."""
         self._city = city
-        self._stations = city[question.quantity]
+        self._stations = city[query.quantity]
         self._rows: dict[str, StationRow] = {}
         self._note: str | None = None
         self._all_frame: bytes | None = None
@@ -48,7 +48,7 @@ class Picture:
         """Apply the changes returned by `Stations.take_changes`."""
         new, gone = [], []
         for name, row in changes.items():
-            if row is not None and self.question.covers(row.latitude, row.longitude):
+            if row is not None and self.query.covers(row.latitude, row.longitude):
                 self._rows[name] = row
                 new.append(row)
             elif self._rows.pop(name, None) is not None:
@@ -69,7 +69,7 @@ class Picture:
                 name: row[:3]
                 for stations in self._city.values()
                 for name, row in stations.rows.items()
-                if name not in self._stations.rows and self.question.covers(row.latitude, row.longitude)
+                if name not in self._stations.rows and self.query.covers(row.latitude, row.longitude)
             }
             self._all_frame = self._encode(all=[*self._rows.values()], others=[*others.values()], note=self._note)
         return self._all_frame

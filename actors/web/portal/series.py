@@ -105,7 +105,7 @@ class StationSeries:
             self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
         _add(self._hours, reading)
         if len(self._hours) > KEPT_HOURS + 8:
-            self._forget_old_hours()
+            self._drop_old_hours()
 
     def fill(self, readings: Sequence[Measurement]) -> None:
         """Merge readings from the history, oldest first. They replace an hour if they hold more readings for it."""
@@ -120,7 +120,7 @@ class StationSeries:
         for number, hour in stored.items():
             if number not in self._hours or hour.count > self._hours[number].count:
                 self._hours[number] = hour
-        self._forget_old_hours()
+        self._drop_old_hours()
 
     def row(self, needed: HoursNeeded) -> StationRow:
         """Return the station's state for browsers."""
@@ -149,7 +149,7 @@ class StationSeries:
         gaps = sum(hour.count for hour in hours) - 1
         return math.ceil((self.newest.time_s - min(hour.first_s for hour in hours)) / gaps) if gaps else HOUR_S
 
-    def _forget_old_hours(self) -> None:
+    def _drop_old_hours(self) -> None:
         oldest = _hour_of(self.newest.time_s) - KEPT_HOURS
         self._hours = {number: hour for number, hour in self._hours.items() if number > oldest}
 

@@ -43,7 +43,7 @@ class Stations:
         if series is not None:
             series.fill(readings)
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Remove all stations."""
         self.series.clear()
         self._touched = dict.fromkeys(self.rows)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 import msgspec
 
 from actors.web.portal.picture import Picture
-from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.series import HoursNeeded
 from actors.web.portal.stations import Stations
 from cluster.config import WebSettings
@@ -29,7 +29,7 @@ PICTURES_MAX = 200
 """Beyond this many open pictures, a new area gets the whole city's picture, which the browser crops."""
 LINGER_MS = 30_000
 """How long a picture stays open without a viewer."""
-QUESTIONS_PER_S = 10
+QUERIES_PER_S = 10
 
 
 class _Ask(msgspec.Struct, forbid_unknown_fields=True):
@@ -58,7 +58,7 @@ class Portal:
     def __init__(self, settings: WebSettings, quantities: Iterable[str], needed: HoursNeeded) -> None:
         self.needed = needed
         self.city = {quantity: Stations(needed) for quantity in quantities}
-        self.pictures: dict[MapQuestion, Picture] = {}
+        self.pictures: dict[MapQuery, Picture] = {}
         self._settings = settings
         self._viewers: set[Viewer] = set()
         self._addresses: Counter[str] = Counter()
@@ -86,9 +86,9 @@ class Portal:
 
     def ask(self, viewer: Viewer, frame: str | bytes, now_ms: int) -> None:
         """Handle a viewer's query. Raises RefusedError if it is malformed or exceeds the rate limit."""
-        viewer.paid_until_ms = max(viewer.paid_until_ms, now_ms) + 1000 // QUESTIONS_PER_S
+        viewer.paid_until_ms = max(viewer.paid_until_ms, now_ms) + 1000 // QUERIES_PER_S
         if viewer.paid_until_ms > now_ms + 1000:
-            raise RefusedError(f"more than {QUESTIONS_PER_S} queries per second", code="limit")
+            raise RefusedError(f"more than {QUERIES_PER_S} queries per second", code="limit")
         try:
             ask = msgspec.json.decode(frame, type=_Ask)
             if ask.area is not None:
@@ -97,24 +97,24 @@ class Portal:
             raise RefusedError(f"invalid query: {error}", code="malformed") from error
         if ask.quantity not in self.city:
             raise RefusedError(f"the page does not offer the quantity {ask.quantity!r}", code="unknown")
-        question = MapQuestion(ask.quantity, None if ask.area is None else ask.area.widened())
-        if question not in self.pictures and len(self.pictures) >= PICTURES_MAX:
-            question = MapQuestion(ask.quantity)
-        if question not in self.pictures:
-            self.pictures[question] = Picture(next(self._numbers), question, self.city, now_ms)
-        viewer.asked = ask.ask, self.pictures[question]
+        query = MapQuery(ask.quantity, None if ask.area is None else ask.area.widened())
+        if query not in self.pictures and len(self.pictures) >= PICTURES_MAX:
+            query = MapQuery(ask.quantity)
+        if query not in self.pictures:
+            self.pictures[query] = Picture(next(self._numbers), query, self.city, now_ms)
+        viewer.asked = ask.ask, self.pictures[query]
 
     def complete(self, picture: Picture, *, refused: bool = False) -> None:
         """Mark a picture as ready at the next refresh. `refused` means that the cluster refused its subscription."""
         self._completed[picture] = refused
 
-    def forget_readings(self) -> None:
+    def clear_readings(self) -> None:
         """Remove all stations from all pictures."""
         for quantity, stations in self.city.items():
-            stations.forget()
+            stations.clear()
             removed = stations.take_changes()
-            for question, picture in self.pictures.items():
-                if question.quantity == quantity:
+            for query, picture in self.pictures.items():
+                if query.quantity == quantity:
                     picture.update(removed)
                     picture.resend()
 
@@ -133,11 +133,11 @@ class Portal:
                 viewer.shown.wanted_ms = now_ms
             if viewer.asked is not None:
                 viewer.asked[1].wanted_ms = now_ms
-        for question, picture in list(self.pictures.items()):
+        for query, picture in list(self.pictures.items()):
             if now_ms - picture.wanted_ms > LINGER_MS:
-                self._close(question)
+                self._close(query)
             else:
-                picture.update(changes[question.quantity])
+                picture.update(changes[query.quantity])
         return [viewer for viewer in self._viewers if self._is_due(viewer)]
 
     def frames_for(self, viewer: Viewer) -> list[bytes]:
@@ -162,13 +162,13 @@ class Portal:
             or (viewer.shown is not None and viewer.version != viewer.shown.version)
         )
 
-    def _close(self, question: MapQuestion) -> None:
+    def _close(self, query: MapQuery) -> None:
         """Remove a picture, and mark the stations that no other picture covers as no longer live."""
-        del self.pictures[question]
-        if MapQuestion(question.quantity) in self.pictures:
+        del self.pictures[query]
+        if MapQuery(query.quantity) in self.pictures:
             return
-        remaining = [other for other in self.pictures if other.quantity == question.quantity]
-        for series in self.city[question.quantity].series.values():
+        remaining = [other for other in self.pictures if other.quantity == query.quantity]
+        for series in self.city[query.quantity].series.values():
             place = series.newest.latitude, series.newest.longitude
-            if question.covers(*place) and not any(other.covers(*place) for other in remaining):
+            if query.covers(*place) and not any(other.covers(*place) for other in remaining):
                 series.publisher = None

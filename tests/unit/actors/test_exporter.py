@@ -265,7 +265,7 @@ def test_while_it_is_not_known_what_was_said_before_holds(made: Callable[..., Ex
         file = TargetsFile(tmp_path, lambda: known)
         assert (tmp_path / FILE_NAME).read_bytes() == b"[0]", "of the coordinator's former life"
         known = b"[1]"
-        file._look()
+        file._poll()
         assert (tmp_path / FILE_NAME).read_bytes() == b"[1]"
         assert (await asked(exporter.address, "/targets"))[2] == "[1]"
         file.close()
@@ -282,10 +282,10 @@ def test_the_file_follows_the_document_and_is_empty_when_the_cluster_stops(tmp_p
         path = directory / FILE_NAME
         assert path.read_bytes() == b"[1]"
         first = path.stat().st_ino
-        file._look()
+        file._poll()
         assert path.stat().st_ino == first, "written when it changes alone"
         document = b"[1, 2]"
-        file._look()
+        file._poll()
         assert path.read_bytes() == b"[1, 2]"
         assert path.stat().st_ino != first, "replaced as a whole"
         file.close()
@@ -301,10 +301,10 @@ def test_a_disk_that_is_full_is_tried_again(tmp_path: Path, caplog: pytest.LogCa
         (tmp_path / "file").write_bytes(b"")
         blocked = tmp_path / "file" / "below"
         file = TargetsFile(blocked, lambda: b"[]\n")
-        file._look()
+        file._poll()
         assert caplog.text.count("cannot be written") == 1, "said once"
         (tmp_path / "file").unlink()
-        file._look()
+        file._poll()
         assert (blocked / FILE_NAME).read_bytes() == b"[]\n"
         file.close()
 

@@ -18,7 +18,7 @@ import actors.supervision.autoscaling
 from actors.cli import main
 from actors.launch import follow
 from actors.storage.recording import Recording
-from actors.supervision.autoscaling import Autoscaling, forget_autoscaler, read_memory
+from actors.supervision.autoscaling import Autoscaling, delete_autoscaler_state, read_memory
 from autoscaler.controller import Memory
 from autoscaler.explain import text_of
 from autoscaler.inputs.signals import LAYERS, Signals
@@ -193,7 +193,7 @@ def test_what_an_operator_says_outlives_the_process(tmp_path: Path, caplog: pyte
     assert again.sizes() == 2
     assert caplog.text.count("the autoscaler advises matcher 2 -> 4 (1 x 2 -> 1 x 4): utilization asks for it") == 1
     again.autoscaling.close()
-    forget_autoscaler(tmp_path)
+    delete_autoscaler_state(tmp_path)
     assert read_memory(tmp_path / "autoscaler.json") == Memory()
     (tmp_path / "autoscaler.json").write_text("{")
     assert read_memory(tmp_path / "autoscaler.json") == Memory()

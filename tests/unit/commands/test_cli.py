@@ -19,7 +19,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.commands.asking
+import actors.commands.admin_client
 import actors.launch
 import cluster.client
 from actors.cli import ALSO_CALLED, GROUPS, main
@@ -715,7 +715,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.commands.asking, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.commands.admin_client, "open_admin", lambda config: fake)
     return fake
 
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.commands.asking
+import actors.commands.admin_client
 from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse
@@ -73,7 +73,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.commands.asking, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.commands.admin_client, "open_admin", lambda config: fake)
     return fake
 
 

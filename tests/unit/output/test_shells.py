@@ -172,7 +172,7 @@ def test_a_clock_that_is_months_ahead_removes_nothing(
     if not running:
         ahead()
     writer = OutputWriter(
-        settings(tmp_path, retention_age_s=86_400), 0, Claim("run", 2), tell=lambda _: None, failed=lambda _: None
+        settings(tmp_path, retention_age_s=86_400), 0, Claim("run", 2), emit=lambda _: None, failed=lambda _: None
     )
     ahead()
 

@@ -245,13 +245,13 @@ def test_what_is_appended_while_much_is_sealed_goes_to_files_of_the_usual_size(
         monkeypatch.setattr(OutputWriter, thread, lambda _: None)
     config = Config(data_directory=str(tmp_path), output=OutputSettings(path="output", segment_bytes=4096))
     told = _Told()
-    writer = OutputWriter(config, 1, Claim("run", 1), tell=told, failed=told.errors.append)
+    writer = OutputWriter(config, 1, Claim("run", 1), emit=told, failed=told.errors.append)
     rng, sequences = random.Random(1), dict[str, int]()
     sizes = []
     while len(sizes) < 100:
         writer._writer.append([record(rng, sequences)[0]], 0)
         sizes.append(writer._writer.open_bytes)
-        writer._breathe()
+        writer._yield_and_rotate()
     assert max(sizes) < 5000
     assert len(writer._writer._closed) > 1
     writer.close()
@@ -317,7 +317,7 @@ def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its
         caplog.clear()
         told = _Told()
         with caplog.at_level(logging.WARNING, "kittiwake"):
-            writer = OutputWriter(config, 1, Claim("run", incarnation), tell=told, failed=told.errors.append)
+            writer = OutputWriter(config, 1, Claim("run", incarnation), emit=told, failed=told.errors.append)
             while not caplog.records and not told.errors:
                 writer.perform(SealOutput())
             writer.close()
@@ -341,7 +341,7 @@ def test_what_merging_has_used_is_given_back(tmp_path: Path, monkeypatch: pytest
     written(LocalDisk(tmp_path / "output"), 16, 2)
     config = Config(data_directory=str(tmp_path), output=OutputSettings(path="output"))
     told = _Told()
-    writer = OutputWriter(config, 1, Claim("run", 1), tell=told, failed=told.errors.append)
+    writer = OutputWriter(config, 1, Claim("run", 1), emit=told, failed=told.errors.append)
     assert given.wait(60)
     writer.close()
     assert told.errors == []

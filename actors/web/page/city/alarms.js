@@ -1,7 +1,7 @@
 // The list of limit crossings, newest first.
 import { html } from "../vendor/lit-html.js";
 import { Refreshed } from "./fetching.js";
-import { levelOf } from "./judging.js";
+import { levelOf } from "./levels.js";
 import { rounded, say, timeText } from "./words.js";
 /** @import { Scene } from "./types" */
 

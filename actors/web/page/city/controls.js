@@ -1,7 +1,7 @@
 // The controls for pollutant, limit and area.
 import { html } from "../vendor/lit-html.js";
 import { MEANS_HOURS } from "./choices.js";
-import { chosenLimit } from "./judging.js";
+import { chosenLimit } from "./levels.js";
 import { exact, nameOf, say, symbolOf } from "./words.js";
 /** @import { Area, Choices, Choose, Quantity } from "./types" */
 

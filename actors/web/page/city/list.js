@@ -1,6 +1,6 @@
 // The station list, worst first. It makes the map's content accessible to keyboards and screen readers.
 import { html } from "../vendor/lit-html.js";
-import { classOf, isAbove } from "./judging.js";
+import { classOf, isAbove } from "./levels.js";
 import { ageText, rounded, say } from "./words.js";
 /** @import { Choose, Mark, Scene } from "./types" */
 

@@ -4,7 +4,7 @@ import { addressOf, readChoices } from "./choices.js";
 import { controls, tabs } from "./controls.js";
 import { fetchPatiently } from "./fetching.js";
 import { connection, header } from "./header.js";
-import { chosenLimit, sceneOf } from "./judging.js";
+import { chosenLimit, sceneOf } from "./levels.js";
 import { stationList, worstStations } from "./list.js";
 import { Live } from "./live.js";
 import { CityMap, MARKS_MAX } from "./map.js";

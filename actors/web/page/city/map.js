@@ -1,6 +1,6 @@
 // The map; the only file that uses Leaflet. Leaflet treats strings as HTML, so always pass it elements.
 import { fetchPatiently } from "./fetching.js";
-import { classOf, covers } from "./judging.js";
+import { classOf, covers } from "./levels.js";
 import { rounded, say, timeText } from "./words.js";
 /** @import { About, Area, Mark, Scene } from "./types" */
 

@@ -4,7 +4,7 @@ import { Chart } from "./chart.js";
 import { SPANS_DAYS } from "./choices.js";
 import { tabs } from "./controls.js";
 import { Refreshed } from "./fetching.js";
-import { classOf, levelOf, valueOver } from "./judging.js";
+import { classOf, levelOf, valueOver } from "./levels.js";
 import { limitText } from "./summary.js";
 import { durationText, exact, rounded, say, symbolOf, timeText } from "./words.js";
 /** @import { Choose, Mark, Scene } from "./types" */

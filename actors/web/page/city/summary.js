@@ -1,6 +1,6 @@
 // The summary sentence above the map, and the colour legend.
 import { html } from "../vendor/lit-html.js";
-import { STEPS, isAbove, isCurrent } from "./judging.js";
+import { STEPS, isAbove, isCurrent } from "./levels.js";
 import { exact, nameOf, say } from "./words.js";
 /** @import { Limit, Scene } from "./types" */
 

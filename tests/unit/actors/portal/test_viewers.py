@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from actors.web.portal.question import Area, MapQuestion
+from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.series import Measurement
 from actors.web.portal.viewers import LINGER_MS, PICTURES_MAX, Portal
 from cluster.config import WebSettings
@@ -26,7 +26,7 @@ class Browser:
 
     def __init__(self, portal):
         self.portal, self.viewer = portal, portal.join("here")
-        self.questions = []
+        self.querys = []
         self.answered = self.picture = self.rows = None
 
     def read(self):
@@ -55,21 +55,21 @@ def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questi
         if rng.random() < 0.3:
             low = rng.randrange(4)
             area = rng.choice([None, [low, low, low + 1, low + 1]])
-            portal.ask(browser.viewer, ask(quantity, area, len(browser.questions)), now_ms)
-            browser.questions.append((quantity, *((low, low + 1) if area else (0, 4))))
+            portal.ask(browser.viewer, ask(quantity, area, len(browser.querys)), now_ms)
+            browser.querys.append((quantity, *((low, low + 1) if area else (0, 4))))
         for picture in portal.pictures.values():
             if rng.random() < 0.2:
                 portal.complete(picture)
                 completed.add(picture.number)
         if rng.random() < 0.01:
-            portal.forget_readings()
+            portal.clear_readings()
             truth.clear()
         due = portal.refresh(now_ms)
         for browser in rng.sample(browsers, 2):
             if browser.viewer in due:
                 browser.read()
             if browser.answered is not None:
-                wanted, low, high = browser.questions[browser.answered]
+                wanted, low, high = browser.querys[browser.answered]
                 assert browser.picture in completed
                 assert browser.rows == {n: v for (q, n), (at, v) in truth.items() if q == wanted and low <= at <= high}
     for picture in portal.pictures.values():
@@ -77,7 +77,7 @@ def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questi
     portal.refresh(now_ms)
     for browser in browsers:
         browser.read()
-        assert browser.answered == len(browser.questions) - 1
+        assert browser.answered == len(browser.querys) - 1
 
 
 def test_similar_areas_share_a_picture_that_closes_after_its_last_viewer_and_lets_the_history_in():
@@ -101,7 +101,7 @@ def test_the_filter_of_a_widened_area_matches_the_corners_of_the_area_whatever_t
     for _ in range(100):
         south, west, size = rng.uniform(-90, 90), rng.uniform(-180, 180), 10 ** rng.uniform(-6, 3)
         area = Area(south, west, min(90, south + size), min(180, west + size))
-        matches = parse(MapQuestion("a` or true", area.widened()).filter("lat", "lon")).matches
+        matches = parse(MapQuery("a` or true", area.widened()).filter("lat", "lon")).matches
         for lat, lon in (area[:2], area[2:]):
             assert matches({"a` or true": 1, "lat": lat, "lon": lon})
             assert not matches({"a": 1, "lat": lat, "lon": lon})
@@ -113,7 +113,7 @@ def test_beyond_the_limit_of_pictures_new_areas_get_the_whole_city():
     for step in range(PICTURES_MAX + 50):
         portal.ask(viewer, ask(area=[0, step - 180, 1, step - 179]), 100 * step)
     assert len(portal.pictures) == PICTURES_MAX + 1
-    assert viewer.asked[1].question == MapQuestion("no2")
+    assert viewer.asked[1].query == MapQuery("no2")
 
 
 def test_limits_of_viewers_and_of_questions():

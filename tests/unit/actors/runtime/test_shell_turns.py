@@ -122,7 +122,7 @@ async def test_a_tick_is_told_while_lanes_wait() -> None:
 
         def each(number: int) -> None:
             if number == 0:
-                one.shell.tell(Tick(1))
+                one.shell.post(Tick(1))
 
         story = Story(one, 0, each)
         tell = one.script.handle

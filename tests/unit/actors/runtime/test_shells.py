@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.asking import RunFile, admin_of
+from actors.commands.admin_client import RunFile, admin_of
 from actors.runtime.lanes import PeerLink
 from actors.runtime.shell import Shell
 from actors.runtime.start import Clocked, start_coordinator, start_role
@@ -575,9 +575,9 @@ async def test_who_asks_to_be_drained_after_a_rest_has_one_whatever_else_comes()
             return [Again(rest=True)]
 
         one.script.handle = handle  # type: ignore[method-assign]
-        one.shell.tell(Tick(1))
+        one.shell.post(Tick(1))
         while len(drains) < 10:
-            one.shell.tell(Tick(1))
+            one.shell.post(Tick(1))
             await asyncio.sleep(0.005)
         assert drains[0], "nothing had been asked for"
         assert False in drains, "no turn fell into a rest"

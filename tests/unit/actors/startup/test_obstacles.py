@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.asking import RunFile, write_run_file
+from actors.commands.admin_client import RunFile, write_run_file
 from actors.startup import obstacles as module
 from actors.startup.obstacles import check_start, metrics_port_taken
 from cluster.config import (

@@ -14,9 +14,9 @@ DEATH = "WARNING kittiwake.deaths: matcher 0 has died: killed"
 OTHER = "WARNING kittiwake: the disk is full"
 
 
-@pytest.mark.parametrize(("tell_deaths", "lines"), [(True, [DEATH, OTHER]), (False, [OTHER])])
+@pytest.mark.parametrize(("show_deaths", "lines"), [(True, [DEATH, OTHER]), (False, [OTHER])])
 def test_lines_of_processes_go_to_stderr_and_ray_s_own_are_left_out(
-    tell_deaths: bool, lines: list[str], monkeypatch: pytest.MonkeyPatch
+    show_deaths: bool, lines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from ray._private import worker
 
@@ -27,7 +27,7 @@ def test_lines_of_processes_go_to_stderr_and_ray_s_own_are_left_out(
         printed.append(data)
 
     monkeypatch.setattr(worker, "print_to_stdstream", original)
-    with ray_output(tell_deaths=tell_deaths):
+    with ray_output(show_deaths=show_deaths):
         for data in (
             {"pid": "raylet", "lines": ["A worker died, at length"], "is_err": False},
             {"pid": 7, "lines": [DEATH, OTHER], "is_err": False},

@@ -17,7 +17,7 @@ from actors.storage.session_store import (
     SessionStore,
     Writer,
     dead_letters_path,
-    forget_sessions,
+    delete_sessions,
     sessions_path,
 )
 from cluster.connection_point.journal import (
@@ -190,7 +190,7 @@ def test_sessions_are_forgotten_and_dead_letters_stay(tmp_path: Path) -> None:
     store = opened(tmp_path)
     store.write([SaveSession(1, b"x"), DeadLetter(b"{}")])
     store.close()
-    forget_sessions(tmp_path)
+    delete_sessions(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["dead-letters-3.jsonl"]
 
 

@@ -41,7 +41,7 @@ def started() -> UserCluster:
 
 @pytest.fixture
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(users_file, "LOOK_S", 0)
+    monkeypatch.setattr(users_file, "POLL_S", 0)
     monkeypatch.setattr(users_file, "AGAIN_S", 0)
     return tmp_path / "users.yaml"
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.asking import RunFile, admin_of
+from actors.commands.admin_client import RunFile, admin_of
 from actors.runtime.transport import LaneProtocol
 from cluster.errors import KittiwakeError
 from tests.unit.conversation import conversation

@@ -46,7 +46,7 @@ class Area(NamedTuple):
         )
 
 
-class MapQuestion(NamedTuple):
+class MapQuery(NamedTuple):
     """A quantity and an area to show on the map. An area of None means everywhere."""
 
     quantity: str
