@@ -12,6 +12,7 @@
 
     roster             has processes started and stopped
     sessions           where each client is logged in, and where its durable session is kept
+    logins             handles the connection points' messages about sessions
     operations         each target that was asked for, and what became of it
     waves              how many key groups move in one view change
     newcomers          slices that are started for a later view

@@ -39,6 +39,7 @@ from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.attributes import AttributeQuestions
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.leavers import Leavers
+from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.memory import CoordinatorMemory, Operation
 from cluster.coordinator.newcomers import Newcomers
@@ -50,7 +51,6 @@ from cluster.coordinator.repairs import Repairs
 from cluster.coordinator.requests import Autoscaler, OperatorRequests
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests
-from cluster.coordinator.sessions import Logins
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps

@@ -18,16 +18,13 @@ that said so last, and the former home forgets it only after the coordinator has
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from cluster.messages import (
     CONNECTION_POINT,
-    ClientBegan,
     DurableEnded,
     DurableHomes,
     DurableMoved,
     FindHome,
-    HomeFound,
     Instruction,
     Peer,
     Send,
@@ -36,9 +33,6 @@ from cluster.messages import (
     SessionTaken,
     slot_of,
 )
-
-if TYPE_CHECKING:
-    from cluster.coordinator.shared import SharedState
 
 
 class SessionRegistry:
@@ -147,41 +141,3 @@ class SessionRegistry:
         sessions.pop(client, None)
         if not sessions:
             self._open.pop(client_id, None)
-
-
-class Logins:
-    """Takes what connection points say of their clients to the registry, and its answers back to them."""
-
-    def __init__(self, shared: SharedState) -> None:
-        self._shared = shared
-
-    def take(
-        self,
-        peer: Peer,
-        message: SessionOpened | SessionClosed | DurableHomes | DurableMoved | DurableEnded | FindHome | ClientBegan,
-    ) -> None:
-        """Handle what a connection point says of its clients, or asks about one."""
-        match message:
-            case SessionOpened() | SessionClosed():
-                self._shared.out += self._shared.sessions.handle(message)
-            case DurableHomes() | DurableEnded():
-                self._shared.sessions.durables(peer.slot, message)
-            case DurableMoved(client_id):
-                self._shared.sessions.durables(peer.slot, message)
-                self._shared.out.append(Send(peer, HomeFound(client_id, -1, peer.slot, "")))
-            case ClientBegan(client_id):
-                for home in self._shared.sessions.kept_at(client_id):
-                    self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
-            case FindHome():
-                self._shared.out.append(Send(peer, self._home(peer.slot, message)))
-
-    def _home(self, slot: int, question: FindHome) -> HomeFound:
-        shared = self._shared
-        slots = () if shared.view is None else shared.view.connection_points
-        home = shared.sessions.home(slot, question, slots)
-        record = shared.records.get(Peer(CONNECTION_POINT, home))
-        if record is not None and record.moving and home != slot:
-            home, record = -1, None  # it is about to move
-        away = record is None or record.join is None or shared.lost(record)
-        address = "" if away or record is None or record.join is None else record.join.client_address
-        return HomeFound(question.client_id, question.connection, home, address)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import mmap
 import struct
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
@@ -41,20 +42,25 @@ from cluster.index.structures import (
     UPPER,
 )
 
-if TYPE_CHECKING:
-    from cluster.index.index import Index
-
 _ARGUMENTS = {TRUE: 0, RANGE: 2, KINDS: 0, EXACT: 2, NOT_IN: 1, NOT_STRING: 0, NEAR: 3}
 _FREED = 0xFFFFFFFF
 
 
-def check(index: Index) -> None:
+class Mapped(Protocol):
+    """What the check needs from an index: its memory and its number of subscriptions."""
+
+    _map: mmap.mmap
+
+    def __len__(self) -> int: ...
+
+
+def check(index: Mapped) -> None:
     """Verify every invariant of an index, or raise AssertionError. Slow; intended for tests."""
     _Checker(index).run()
 
 
 class _Checker:
-    def __init__(self, index: Index) -> None:
+    def __init__(self, index: Mapped) -> None:
         self._index = index
         self._map = index._map
         self._blocks: dict[int, int] = {}  # block ref -> the cell that points to it

@@ -1,0 +1,56 @@
+"""Handles the messages that connection points send about their clients' sessions."""
+
+from __future__ import annotations
+
+from cluster.coordinator.shared import SharedState
+from cluster.messages import (
+    CONNECTION_POINT,
+    ClientBegan,
+    DurableEnded,
+    DurableHomes,
+    DurableMoved,
+    FindHome,
+    HomeFound,
+    Peer,
+    Send,
+    SessionClosed,
+    SessionOpened,
+)
+
+
+class Logins:
+    """Applies session messages from connection points to the SessionRegistry, and sends the replies."""
+
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+
+    def take(
+        self,
+        peer: Peer,
+        message: SessionOpened | SessionClosed | DurableHomes | DurableMoved | DurableEnded | FindHome | ClientBegan,
+    ) -> None:
+        """Handle a connection point's report or request about a client's session."""
+        match message:
+            case SessionOpened() | SessionClosed():
+                self._shared.out += self._shared.sessions.handle(message)
+            case DurableHomes() | DurableEnded():
+                self._shared.sessions.durables(peer.slot, message)
+            case DurableMoved(client_id):
+                self._shared.sessions.durables(peer.slot, message)
+                self._shared.out.append(Send(peer, HomeFound(client_id, -1, peer.slot, "")))
+            case ClientBegan(client_id):
+                for home in self._shared.sessions.kept_at(client_id):
+                    self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
+            case FindHome():
+                self._shared.out.append(Send(peer, self._home(peer.slot, message)))
+
+    def _home(self, slot: int, request: FindHome) -> HomeFound:
+        shared = self._shared
+        slots = () if shared.view is None else shared.view.connection_points
+        home = shared.sessions.home(slot, request, slots)
+        record = shared.records.get(Peer(CONNECTION_POINT, home))
+        if record is not None and record.moving and home != slot:
+            home, record = -1, None  # it is about to move
+        away = record is None or record.join is None or shared.lost(record)
+        address = "" if away or record is None or record.join is None else record.join.client_address
+        return HomeFound(request.client_id, request.connection, home, address)
