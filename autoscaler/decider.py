@@ -1,7 +1,7 @@
 """Evaluates a scaling policy in a fixed order of stages, which `kittiwake autoscaler explain` shows.
 
     collect        store each interval's signals; decide nothing during a transition and its warm-up
-    aggregate      average over the look-back period (`inputs/history.py`) and the burn windows (`inputs/burn.py`)
+    aggregate      average over the look-back period (`inputs/history.py`) and the burn windows (`stages/burn.py`)
     triggers       each proposes a size, and the largest wins. A layer with missing signals never shrinks, and grows
                    to its fallback size after failure_threshold evaluations
     forecast       can only raise the size
@@ -36,11 +36,11 @@ import msgspec
 
 from autoscaler.decision import Capacity, Decision, Estimate, Forecast, LayerDecision, Stage
 from autoscaler.grid import Bounds, Grid, Ladder, grid_of
-from autoscaler.inputs.burn import Level, Watch
 from autoscaler.inputs.history import History
 from autoscaler.inputs.signals import LAYERS, Signals
 from autoscaler.periods import excluded, period_of
 from autoscaler.policy import ScalingPolicy, SplitMerge
+from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
 from autoscaler.stages.gates import cost_per_hour
 from autoscaler.stages.guards import Floor, affordable, free_cores

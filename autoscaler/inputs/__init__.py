@@ -3,6 +3,5 @@
 signals    the metrics of one interval
 observer   computes signals from the reports of the slices
 history    averages signals over the look-back period
-burn       error budget burn rates of latency objectives
 recording  the Parquet format of recorded signals
 """

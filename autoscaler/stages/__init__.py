@@ -1,6 +1,7 @@
 """The stages that turn metrics into a layer's size. `decider.py` describes their order.
 
 layer          runs the stages for one layer
+burn           error budget burn rates of latency objectives
 triggers       propose a size from the metrics
 forecast       predicts the publication rate
 gates          limit growth by cost and efficiency

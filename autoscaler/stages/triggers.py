@@ -21,7 +21,6 @@ import msgspec
 
 from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
 from autoscaler.grid import HAIR, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
-from autoscaler.inputs.burn import Level
 from autoscaler.inputs.history import History, Seen
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.model.capacity import OVERLOADED, WAITING_S
@@ -36,6 +35,7 @@ from autoscaler.policy import (
     Trigger,
     Utilization,
 )
+from autoscaler.stages.burn import Level
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 OF_LOAD = (Utilization, Slo, Queue)

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from autoscaler.inputs.burn import Level, Watch
 from autoscaler.inputs.signals import BUCKETS, added, quantile, share_above
 from autoscaler.policy import Objective
+from autoscaler.stages.burn import Level, Watch
 from tests.unit.autoscaling import histogram, seen
 
 

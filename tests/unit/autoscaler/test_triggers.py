@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from autoscaler.decision import Proposal
-from autoscaler.inputs.burn import Level
 from autoscaler.inputs.history import History
 from autoscaler.inputs.signals import Signals, Spread
 from autoscaler.policy import LayerPolicy
+from autoscaler.stages.burn import Level
 from autoscaler.stages.triggers import Scene, propose
 from tests.unit.autoscaling import Knowing, Unknowing, layer, seen, spread
 
