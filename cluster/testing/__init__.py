@@ -1,10 +1,10 @@
 """A whole cluster in one process, for tests without Ray or sockets.
 
-local_cluster    `LocalCluster`, for application tests: connect clients, change users, scale
-users            loads the users of a local cluster
-assembly         the cluster's state machines and lanes, driven by `LocalCluster` or the simulator
-session_disk     an in-memory model of a connection point's session store
-matched_disk     an in-memory model of the matched output's logs
+    local_cluster    `LocalCluster`, for application tests: connect clients, change users, scale
+    users            loads the users of a local cluster
+    assembly         the cluster's state machines and lanes, driven by `LocalCluster` or the simulator
+    session_disk     an in-memory model of a connection point's session store
+    matched_disk     an in-memory model of the matched output's logs
 """
 
 from __future__ import annotations
