@@ -1,5 +1,7 @@
 """A whole cluster in one process, for tests without Ray or sockets.
 
+Files:
+
     local_cluster    `LocalCluster`, for application tests: connect clients, change users, scale
     users            loads the users of a local cluster
     assembly         the cluster's state machines and lanes, driven by `LocalCluster` or the simulator

@@ -1,5 +1,7 @@
 """Delivery of notifications from the exit points to the clients.
 
+Files:
+
     notification_intake    deduplicates and filters incoming notifications, and queues them
     notification_shares    splits a Deliver message by session
     run_tokens             acknowledges runs to the exit points, or withholds that as backpressure

@@ -1,5 +1,7 @@
 """Read-only queries for operators and metrics.
 
+Files:
+
     why               traces one subscription or publication
     client_list       lists clients with their backlog and rates
     user_usage        lists each user's usage and the limits that it has reached

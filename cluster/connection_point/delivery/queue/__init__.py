@@ -1,5 +1,7 @@
 """The per-client notification queue, and the policies that apply when it overflows.
 
+Files:
+
     interface     `SessionQueue`, which the in-memory and the durable queue implement
     chunk         a batch of notifications in columnar form
     flight        the client's credit: notifications sent and not yet consumed
