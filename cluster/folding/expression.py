@@ -26,7 +26,6 @@ from cluster.language.context import ContextName
 from cluster.language.tree import Predicate, Scalar
 
 AGGREGATES = ("mean", "min", "max", "sum", "count")
-ROW_FUNCTIONS = ("last", "told", "how_many", *AGGREGATES)
 
 
 class Constant(msgspec.Struct, frozen=True):

@@ -12,11 +12,8 @@ import re
 from cluster.duration import UNITS
 from cluster.errors import FilterError
 from cluster.language.context import CONTEXT_NAME
-from cluster.language.lexer import tokens_of
+from cluster.language.lexer import SYNONYMS, Token, tokens_of
 from cluster.language.limits import FilterLimits
-from cluster.language.tree import Scalar
-
-Token = tuple[str, Scalar, int]
 
 SECOND = 1_000_000
 """Microseconds. All times of a fold are in microseconds, so that two of them are equal or not."""
@@ -38,7 +35,6 @@ _TOKEN = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_SAME_AS = {"=": "==", "<>": "!="}
 
 
 def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
@@ -57,14 +53,14 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
         if group == 1:
             tokens.append(("time", microseconds(value), position))
         elif group == 3:
-            sign = _SAME_AS.get(value, value)
+            sign = SYNONYMS.get(value, value)
             tokens.append((sign, sign, position))
         else:
             # What looks as in a filter means the same, and is refused for the same reasons.
-            kind, same, place = tokens_of(value, limits)[0]
-            tokens.append((kind, same, position + place))
+            (kind, same, offset), *rest = tokens_of(value, limits)
+            tokens.append((kind, same, position + offset))
             if kind == "error":
-                return tokens
+                return tokens + rest
     tokens.append(("end", "the end", len(text)))
     return tokens
 

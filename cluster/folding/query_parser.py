@@ -99,7 +99,7 @@ def _count(parser: ExpressionParser, name: str, most: int) -> int:
 def _expected(parser: ExpressionParser) -> ExpectedKeys | ExpectedBox:
     position = parser.position
     if not parser.accept_word("box"):
-        return ExpectedKeys(tuple(parser.literals()))
+        return ExpectedKeys(parser.literals())
     parser.expect("(")
     edges = [parser.number("a number of degrees")]
     for _ in range(3):

@@ -5,6 +5,7 @@
     limits          how large a filter may be
 
     lexer           text -> tokens
+    parser          the grammar that filters and rules share
     text            tokens -> tree
     printer         tree -> text
     json_form       tree <-> JSON

@@ -44,7 +44,7 @@ _TOKEN = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_SAME_AS = {"=": "==", "<>": "!="}
+SYNONYMS = {"=": "==", "<>": "!="}
 _WORDS: dict[str, tuple[str, Scalar]] = {word: (word, word) for word in KEYWORDS}
 _WORDS["true"] = ("literal", True)
 _WORDS["false"] = ("literal", False)
@@ -69,7 +69,8 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
 
     Raises FilterError at once for a text that is over the limit or isn't Unicode.
     """
-    _check_size(text, limits)
+    if len(text) > limits.text_bytes or not text.isascii():
+        _check_size(text, limits)
     tokens: list[Token] = []
     add = tokens.append
     for found in _TOKEN.finditer(text.rstrip(" \t\r\n")):
@@ -79,15 +80,15 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
         position = found.start(group) - (3 < group < 7)  # a string or quoted name starts with its quote
         try:
             if group == 1:
-                word = _WORDS.get(value) or _WORDS.get(value.lower())
+                word = _WORDS.get(value.lower())
                 if word is not None:
                     add((word[0], word[1], position))
                 else:
-                    add(("name", _checked_name(value, limits), position))
+                    add(("name", value if len(value) <= limits.name_bytes else _checked_name(value, limits), position))
             elif group == 2:
                 add(("literal", _number(value), position))
             elif group == 3:
-                value = _SAME_AS.get(value, value)
+                value = SYNONYMS.get(value, value)
                 add((value, value, position))
             elif group == 4:
                 plain = _unescaped(value, position + 1) if "\\" in value else value
@@ -110,14 +111,11 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
 
 
 def _check_size(text: str, limits: FilterLimits) -> None:
-    if text.isascii():
-        size, fits = len(text), limits.text_bytes
-    else:
-        try:
-            encoded = text.encode()
-        except UnicodeEncodeError as error:
-            raise FilterError("a lone surrogate is not a character", position=error.start) from None
-        size, fits = len(encoded), len(encoded[: limits.text_bytes].decode(errors="ignore"))
+    try:
+        encoded = text.encode()
+    except UnicodeEncodeError as error:
+        raise FilterError("a lone surrogate is not a character", position=error.start) from None
+    size, fits = len(encoded), len(encoded[: limits.text_bytes].decode(errors="ignore"))
     if size > limits.text_bytes:
         raise FilterError(
             f"the text has {size} bytes, more than {limits.text_bytes}",
@@ -142,9 +140,9 @@ def _number(digits: str) -> int | float:
             raise FilterError("a number beyond the range of a double; NaN and infinities are refused")
         return number
     # The length comes first: int() of thousands of digits is slow, and refused by Python with another exception.
-    if len(digits) > 20 or not INTEGER_LOWEST <= int(digits) <= INTEGER_HIGHEST:
+    if len(digits) > 20 or not INTEGER_LOWEST <= (integer := int(digits)) <= INTEGER_HIGHEST:
         raise FilterError("an integer must fit in 64 bits, signed or unsigned")
-    return int(digits)
+    return integer
 
 
 def _unescaped(raw: str, position: int) -> str:

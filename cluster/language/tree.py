@@ -120,6 +120,8 @@ Tree = Predicate | Not | And | Or | IsNotTrue
 
 def attribute_name(name: object) -> str:
     """Return the name of an attribute, checked; its length is for `check_limits` and the lexer."""
+    if type(name) is str and name and name.isascii():
+        return name
     if not isinstance(name, str):
         raise FilterError(f"an attribute's name must be a string, not {type(name).__name__}")
     if not name:
@@ -130,7 +132,7 @@ def attribute_name(name: object) -> str:
 
 def literal(value: object) -> Scalar:
     """Return a value that a filter may hold: bool, int of 64 bits, finite float or string."""
-    if isinstance(value, bool):
+    if isinstance(value, bool) or (type(value) is int and INTEGER_LOWEST <= value <= INTEGER_HIGHEST):
         return value
     if isinstance(value, str):
         _check_encodable(value)
@@ -140,7 +142,7 @@ def literal(value: object) -> Scalar:
             raise FilterError("NaN and infinities are refused")
         return float(value)
     if value is None:
-        raise FilterError("null is not a value to compare with; ask for it with 'is null'")
+        raise FilterError("null cannot be compared; ask for it with 'is null'")
     try:
         whole = value.__index__()  # type: ignore[attr-defined]
     except (AttributeError, TypeError):
@@ -168,7 +170,7 @@ def between(attribute: object, low: object, high: object) -> Range:
         if bottom > top:
             raise FilterError("between needs the lower bound first")
         return Range(attribute_name(attribute), bottom, top)
-    if isinstance(bottom, str | bool) or isinstance(top, str | bool):
+    if isinstance(bottom, (str, bool)) or isinstance(top, (str, bool)):
         raise FilterError("between needs two numbers or two strings")
     if bottom > top:
         raise FilterError("between needs the lower bound first")
@@ -188,9 +190,10 @@ def string_match(attribute: object, operator: str, text: object) -> StringMatch:
     assert operator in patterns.OPERATORS, operator
     if not isinstance(text, str):
         raise FilterError(f"{operator} needs a string")
-    _check_encodable(text)
-    if operator == "like":
-        patterns.split_like(text)
+    if not text.isascii():
+        _check_encodable(text)
+    if operator == "like" and "\\" in text:
+        patterns.split_like(text)  # validates the escapes
     return StringMatch(attribute_name(attribute), operator, str(text))
 
 
@@ -332,7 +335,7 @@ def _check_encodable(text: str) -> None:
 
 def _number(value: object, name: str) -> int | float:
     checked = literal(value)
-    if isinstance(checked, str | bool):
+    if isinstance(checked, (str, bool)):
         raise FilterError(f"{name} must be a number")
     return checked
 

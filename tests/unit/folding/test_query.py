@@ -77,11 +77,11 @@ def test_text_and_back(text: str, canonical: str) -> None:
         ("when a > 1 per x please", 17, "expected an option"),
         ("when a > $ limit per x", 9, "unexpected '$'"),
         ("when a > true per x", 9, "have no order"),
-        ("when a + 'x' > 1 per x", 9, "sums and products are of numbers"),
-        ("when number(a) > 1 per x", 5, "how many there are is how_many"),
-        ("when mean(last(a)) > 1 per x", 10, "can't stand inside one another"),
+        ("when a + 'x' > 1 per x", 9, "arithmetic needs numbers"),
+        ("when number(a) > 1 per x", 5, "use how_many"),
+        ("when mean(last(a)) > 1 per x", 10, "cannot be nested"),
         ("when mean(a, b) > 1 per x", 13, "needs a time"),
-        ("when a > 10m per x", 9, "a time stands in a function only"),
+        ("when a > 10m per x", 9, "only as a function argument"),
         ("when a > 'x per x", 9, "a string that doesn't end"),
         ("when (a > 1 per x", 12, "expected ')'"),
         ("only a > told(a)", 0, "needs 'per'"),
@@ -191,3 +191,9 @@ def test_then_stands_behind_a_whole_filter(text: str, filter: str, rule: str | N
 def test_limits_of_the_filter_hold_for_what_is_behind_it() -> None:
     with pytest.raises(FilterError):
         parse_query("only a > 1 and b > 1", FilterLimits(predicates=1))
+
+
+def test_a_name_that_is_too_long_reports_the_limit_as_in_a_filter():
+    with pytest.raises(FilterError) as caught:
+        parse_query("when a > 1 per " + "n" * 257)
+    assert (caught.value.position, caught.value.limit) == (15, 256)

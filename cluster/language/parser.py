@@ -1,0 +1,253 @@
+"""The recursive-descent parser for the grammar that filters and rule expressions share.
+
+    disjunction = conjunction { "or" conjunction }
+    conjunction = negation { "and" negation }
+    negation    = "not" negation | predicate
+    group       = "(" disjunction ")" [ "is" "not" "true" ]
+    test        = ["not"] "between" literal "and" literal
+                | ["not"] "in" "(" literal { "," literal } ")"
+                | ["not"] ("starts_with" | "ends_with" | "contains" | "like") string
+                | "is" ["not"] ("null" | "number" | "string" | "bool")
+    builtin     = ("exists" | "missing") ( name | "(" name ")" )
+                | "within" "(" name "," name "," number "," number "," number "," number ")"
+                | "near" "(" name "," name "," number "," number "," number ")"
+
+Subclasses define `predicate` and `literal`: `text.py` for filters, `folding/expression_parser.py` for rules.
+
+`is not true` requires parentheses, because its scope in `a > 1 and b > 2 is not true` would be ambiguous. Nesting is
+limited by `FilterLimits.depth`, so the parser never reaches Python's recursion limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, TypeVar
+
+from cluster.errors import FilterError
+from cluster.language import patterns, tree
+from cluster.language.context import ContextName, predicate_of
+from cluster.language.lexer import Token
+from cluster.language.limits import FilterLimits
+from cluster.language.tree import Predicate, Scalar
+
+Node = TypeVar("Node")
+Item = TypeVar("Item")
+
+BUILTINS = ("exists", "missing", "within", "near")
+TESTS = ("is", "not", "between", "in", *patterns.OPERATORS)
+"""The token kinds that can start a `test`."""
+
+
+class Parser(Generic[Node]):
+    """A cursor over tokens, with the shared grammar. All methods raise FilterError with the position of the error."""
+
+    connectives: ClassVar[dict[str, Any]]
+    """The node classes for "and", "or" and "not"."""
+    blames_operand: ClassVar[bool] = False
+    """Whether an invalid range or pattern is reported at its first literal instead of at its operator."""
+
+    def __init__(self, tokens: list[Token], limits: FilterLimits) -> None:
+        self.tokens = tokens
+        self.at = 0  # index of the next token
+        self.limits = limits
+        self._predicates = 0
+
+    def _predicate(self, depth: int) -> Node:
+        raise NotImplementedError
+
+    def _argument(self) -> Scalar | ContextName:
+        """Parse a literal or `$name`."""
+        raise NotImplementedError
+
+    def _condition(self, node: Node, position: int) -> Node:
+        """Validate an operand of `and`, `or` or `not`."""
+        return node
+
+    # Tokens --------------------------------------------------------------------------------------------------------
+
+    @property
+    def position(self) -> int:
+        """The character offset of the next token."""
+        return self.tokens[self.at][2]
+
+    def accept(self, kind: str) -> bool:
+        """Consume the next token if it is this symbol or keyword, and return whether it was."""
+        if self.tokens[self.at][0] != kind:
+            return False
+        self.at += 1
+        return True
+
+    def expect(self, kind: str) -> None:
+        """Consume the next token, which must be this symbol or keyword."""
+        if self.tokens[self.at][0] != kind:
+            raise self.error(f"expected {kind!r}", found=True)
+        self.at += 1
+
+    def name(self) -> str:
+        """Parse an attribute name."""
+        kind, value, _ = self.tokens[self.at]
+        if kind != "name" and kind != "quoted":
+            raise self.error("expected an attribute's name", found=True)
+        self.at += 1
+        return str(value)
+
+    def error(self, reason: str, *, found: bool = False) -> FilterError:
+        """Return an error at the next token, quoting the token if `found` is set. A lexer error takes precedence."""
+        kind, value, position = self.tokens[self.at]
+        if kind == "error":
+            return FilterError(str(value), position=position, limit=int(self.tokens[self.at + 1][1]) or None)
+        return FilterError(f"{reason}, found {self._quote(kind, value)}" if found else reason, position=position)
+
+    def _quote(self, kind: str, value: Scalar) -> str:
+        if kind == "context":
+            return f"${value:.40}"
+        if kind in ("literal", "name", "quoted"):
+            text = str(value).lower() if isinstance(value, bool) else repr(value)
+            return text if len(text) <= 40 else text[:37] + "..."
+        return "the end" if kind == "end" else repr(kind)
+
+    # Grammar -------------------------------------------------------------------------------------------------------
+
+    def _chain(self, depth: int, word: str = "or") -> Node:
+        """Parse a disjunction, or a conjunction if `word` is "and". Nested chains of the same kind are flattened."""
+        position = self.tokens[self.at][2]
+        node = self._chain(depth, "and") if word == "or" else self._negation(depth)
+        if self.tokens[self.at][0] != word:
+            return node
+        chain = self.connectives[word]
+        operands: list[Node] = []
+        while True:
+            operand: Any = self._condition(node, position)
+            operands += operand.operands if type(operand) is chain else (operand,)
+            if not self.accept(word):
+                return operands[0] if len(operands) == 1 else chain(tuple(operands))
+            position = self.tokens[self.at][2]
+            node = self._chain(depth, "and") if word == "or" else self._negation(depth)
+
+    def _negation(self, depth: int) -> Node:
+        if self.tokens[self.at][0] != "not":
+            return self._predicate(depth)
+        position = self._descend(depth)
+        negation: Node = self.connectives["not"](self._condition(self._negation(depth + 1), position))
+        return negation
+
+    def _parenthesised(self, depth: int) -> Node:
+        self._descend(depth)
+        inside = self._chain(depth + 1)
+        if self.tokens[self.at][0] == "is":
+            raise self.error("'is not true' needs its expression in parentheses")
+        self.expect(")")
+        return inside
+
+    def _accept_is_not_true(self) -> bool:
+        words = self.tokens[self.at : self.at + 3]
+        if [kind for kind, _, _ in words] != ["is", "not", "literal"] or words[2][
+            1
+        ] != 1:  # 1 == True, so `is not 1` is accepted too
+            return False
+        self.at += 3
+        return True
+
+    def _test(self, attribute: str) -> tuple[bool, Predicate]:
+        """Parse the `test` after an attribute or value. Return whether it is negated, and the predicate."""
+        kind, _, position = self.tokens[self.at]
+        if kind == "is":
+            self.at += 1
+            return self.accept("not"), tree.kind_test(attribute, self._type_name())
+        negated = kind == "not"
+        if negated:
+            self.at += 1
+            kind, _, position = self.tokens[self.at]
+            if kind not in TESTS[2:]:
+                raise self.error("expected between, in, starts_with, ends_with, contains or like after not", found=True)
+        self.at += 1
+        try:
+            if kind == "in":
+                return negated, predicate_of(tree.Membership, attribute, self._list(self._argument))
+            if self.blames_operand:
+                position = self.tokens[self.at][2]
+            first = self._argument()
+            if kind != "between":
+                return negated, predicate_of(tree.StringMatch, attribute, kind, first)
+            self.expect("and")
+            return negated, predicate_of(tree.Range, attribute, first, self._argument())
+        except FilterError as error:
+            if error.position is not None:
+                raise
+            raise FilterError(error.reason, position=position, limit=error.limit) from error
+
+    def _type_name(self) -> str:
+        kind, value, _ = self.tokens[self.at]
+        word = str(value).lower() if kind == "name" else kind
+        if kind == "literal" and isinstance(value, bool):
+            raise self.error("'is' tests a type; a bool is compared (== true), an expression goes in parentheses")
+        if word not in ("null", "number", "string", "bool"):
+            raise self.error("expected null, number, string or bool after is", found=True)
+        self.at += 1
+        return word
+
+    def _list(self, parse: Callable[[], Item]) -> tuple[Item, ...]:
+        self.expect("(")
+        if self.tokens[self.at][0] == ")":
+            raise self.error(
+                "the list of in must not be empty" if self.tokens[self.at - 2][0] == "in" else "an empty list"
+            )
+        values = [parse()]
+        while self.accept(","):
+            if len(values) == self.limits.list_values:
+                raise FilterError(
+                    f"a list of more than {len(values)} values", position=self.position, limit=len(values)
+                )
+            values.append(parse())
+        self.expect(")")
+        return tuple(values)
+
+    def _builtin(self) -> Predicate:
+        kind, _, position = self.tokens[self.at]
+        self._count_predicate(position)
+        self.at += 1
+        if kind == "within":
+            return predicate_at(position, tree.WithinBox, *self._geo_arguments(kind, 4))
+        if kind == "near":
+            return predicate_at(position, tree.NearPoint, *self._geo_arguments(kind, 3))
+        opened = self.accept("(")
+        attribute = self.name()
+        if opened:
+            self.expect(")")
+        return tree.kind_test(attribute, kind)
+
+    def _geo_arguments(self, function: str, numbers: int) -> list[Any]:
+        """Parse `(latitude, longitude, ...)`: two attribute names followed by `numbers` numbers."""
+        self.expect("(")
+        arguments: list[Scalar | ContextName] = [self.name()]
+        self.expect(",")
+        arguments.append(self.name())
+        for _ in range(numbers):
+            self.expect(",")
+            position = self.tokens[self.at][2]
+            arguments.append(self._argument())
+            if isinstance(arguments[-1], (str, bool)):
+                raise FilterError(f"{function} needs numbers here", position=position)
+        self.expect(")")
+        return arguments
+
+    def _count_predicate(self, position: int) -> None:
+        self._predicates += 1
+        if self._predicates > self.limits.predicates:
+            limit = self.limits.predicates
+            raise FilterError(f"more than {limit} predicates", position=position, limit=limit)
+
+    def _descend(self, depth: int) -> int:
+        """Check the depth limit, consume the token that opens a nesting level, and return the next token's offset."""
+        if depth >= (limit := self.limits.depth):
+            raise FilterError(f"more than {limit} levels deep", position=self.position, limit=limit)
+        self.at += 1
+        return self.tokens[self.at][2]
+
+
+def predicate_at(position: int, kind: type[Predicate], *fields: Any) -> Predicate:
+    """Build a validated predicate, and report any validation error at `position`."""
+    try:
+        return predicate_of(kind, *fields)
+    except FilterError as error:
+        raise FilterError(error.reason, position=position, limit=error.limit) from error
