@@ -1,28 +1,29 @@
-"""State behind a subscription: alarms that last, silence, the first ten, one message a period, means of a district.
+"""Stateful rules on a subscription: alarms, silence detection, top k, rate limits, batching and aggregates.
 
-A *fold* takes what matches a subscription's filter and decides what its subscriber is told. It keeps a *row* for each
-key. Connection points use it; here is neither clock, socket nor thread. In reading order:
+A rule consumes the publications that match the subscription's filter, and emits results to the subscriber. A running
+rule is a `Fold`, and its state for one key is a *row*. Rules run in connection points; this package does no I/O. See
+docs/reference/rules.md for the language.
 
-    lexer              text of a rule -> tokens, times among them
-    expression         what conditions and values are made of
-    expression_parser  tokens -> expression
-    printer            expression -> text
-    query              one rule with its options, and what goes together
-    query_parser       text -> query
-    subscription       text of a subscription -> filter and query
-    keywords           keywords of `subscribe()` -> query
-    keys               `per`: to which row a reading belongs
+    lexer              splits a rule's text into tokens
+    expression         the syntax tree of conditions and values
+    expression_parser  parses expressions
+    printer            formats expressions as text
+    query              a parsed rule, and the validation of its options
+    query_parser       parses a rule's text
+    subscription       splits a subscription into filter and rule
+    keywords           builds a rule from the keyword arguments of `subscribe()`
+    keys               computes grouping keys (`per`)
 
-    rows               what a fold is given, keeps and tells; limits; what the rules have in common
-    windows            sums, means and extremes of the last while
-    compiled           expressions as functions, and what a row remembers for them
-    condition          when, until, lasting, ended_for
-    silence            silent, expect
-    top                top, by, within, distinct
-    quota              at_most
-    periods            every, latest, urgent
-    only               only
-    report             show
-    fold               rows, timers, the clock, and what is told
-    records            a fold on disk, and what a reading changes there
+    rows               the `Rule` interface, and its inputs, results and limits
+    windows            sliding windows and other accumulators
+    compiled           compiles expressions to functions
+    condition          the `when` rule
+    silence            the `silent` rule
+    top                the `top` rule
+    quota              the `at_most` rule
+    periods            the `every` rule
+    only               the `only` rule
+    report             the `show` rule
+    fold               runs a rule: keys, timers and the clock
+    records            persists rule state incrementally
 """

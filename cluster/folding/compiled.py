@@ -1,7 +1,8 @@
-"""Nodes of an expression -> functions that evaluate them, and the memory of a row that they look at.
+"""Compiles rule expressions to Python functions, and maintains the per-key state that they read.
 
-The values are those of filters: None is unknown, as of an attribute that is absent, null, or of another type than the
-operator speaks of. Conditions follow Kleene's logic. `memory` is the list in a row that `RowMemory` keeps up to date.
+Evaluation uses the three-valued logic of filters: None means unknown, and results from an absent, null or mistyped
+attribute. A compiled function takes the reading's attributes and `memory`, the key's list of accumulators, which
+`RowMemory` updates.
 """
 
 from __future__ import annotations
@@ -62,21 +63,26 @@ _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "/": operator.truediv,
 }
 NOTHING: Attributes = {}
-"""The attributes where no reading has come: the clock has."""
+"""The empty attributes used when a timer, not a reading, triggers an evaluation."""
 
 
 class RowMemory:
-    """The functions of the row that some expressions use: what is kept for them, and how it changes."""
+    """Compiles expressions and manages the accumulators of their stateful functions (`last`, `mean`, `how_many`...).
+
+    Args:
+        nodes: The expressions, which share accumulators for identical function calls.
+        most: Maximum number of values in a window, and of distinct values counted by `how_many`.
+        context: The values of `$names`, looked up on every evaluation.
+    """
 
     def __init__(self, *nodes: Node | None, most: int, context: Context) -> None:
-        """most: values in a window, and sensors that are counted, at most. context: read at each evaluation."""
         self._context = context
         self._most = most
         self._functions: list[RowFunction] = []
         self._places: dict[str, int] = {}
         for node in expression.walk(*nodes):
             if isinstance(node, RowFunction):
-                # By its text: to Python `x == 1` and `x == true` are equal nodes.
+                # Deduplicate by repr, because the nodes for `x == 1` and `x == true` are equal in Python.
                 name = repr(LastValue(node.name) if isinstance(node, LastTold) else node)
                 if name not in self._places:
                     self._places[name] = len(self._functions)
@@ -98,11 +104,11 @@ class RowMemory:
         return None
 
     def new(self) -> Memory:
-        """Return the memory of a new row."""
+        """Return empty accumulators for a new key."""
         return [_new(function) for function in self._functions]
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
-        """Take in a reading. Raises: RefusedError where a window has no room."""
+        """Update the accumulators with a reading. Raises RefusedError if a window is full."""
         for kept, function, operand in zip(memory, self._functions, self._operands, strict=True):
             if type(kept) is NewestValue:
                 assert isinstance(function, LastValue | LastTold)
@@ -128,14 +134,14 @@ class RowMemory:
                     kept.add(number)
 
     def expire(self, memory: Memory, at_us: int) -> None:
-        """Remove what is no longer in its window: a value of time t is in it before t + span."""
+        """Evict expired values from the sliding windows. A value with timestamp t expires at t + span."""
         for place, function, span_us in self._windows:
             kept = memory[place]
             assert type(kept) is SlidingWindow
             kept.expire(function, at_us - span_us)
 
     def next_us(self, memory: Memory) -> int:
-        """Return when a window loses its next value; NEVER if none has any."""
+        """Return the time at which the next value expires from a window, or NEVER if all windows are empty."""
         soonest = NEVER
         for place, _, span_us in self._windows:
             kept = memory[place]
@@ -144,13 +150,13 @@ class RowMemory:
         return soonest
 
     def told(self, memory: Memory) -> None:
-        """Note that something was told."""
+        """Record that a result was emitted: `told(x)` now returns the current value of `last(x)`."""
         for kept in memory:
             if type(kept) is NewestValue:
                 kept.told = kept.newest
 
     def size(self, memory: Memory) -> int:
-        """Return about how many bytes it takes."""
+        """Estimate the memory used by the accumulators, in bytes."""
         total = 0
         for kept in memory:
             total += 64
@@ -160,10 +166,10 @@ class RowMemory:
                 total += 150 * len(kept.satisfied)
         return total
 
-    # From nodes to functions ---------------------------------------------------------------------------------------
+    # Compilation ---------------------------------------------------------------------------------------------------
 
     def compile(self, node: Node) -> Evaluator:
-        """Return the function that evaluates a node: a value, or True, False or None for a condition."""
+        """Compile a node to a function that returns its value. A condition returns True, False or None (unknown)."""
         if isinstance(node, ConditionNode):
             return self._condition(node)
         return self._value(node)
@@ -224,7 +230,7 @@ class RowMemory:
         if isinstance(node, Compared):
             return _compared(node, self._value(node.left), self._value(node.right))
         if isinstance(node, Tested) and isinstance(node.operand, PresentValue):
-            # An attribute that is null differs from one that is absent, for `is null` alone.
+            # Test the attribute itself, not its value, so that `is null` can distinguish null from absent.
             return self._condition(Placed(msgspec.structs.replace(node.predicate, attribute=node.operand.name)))
         if isinstance(node, Tested):
             operand, holds = self._value(node.operand), _predicate(node.predicate, self._context)
@@ -260,7 +266,7 @@ def _new(function: RowFunction) -> Kept:
 
 
 def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
-    """Return `or` (decisive: True) or `and` (decisive: False): one such operand decides, else one unknown does."""
+    """Compile `or` (decisive=True) or `and` (decisive=False). The first operand equal to `decisive` short-circuits."""
 
     def joined(attributes: Attributes, memory: Memory) -> bool | None:
         result: bool | None = not decisive
@@ -278,7 +284,7 @@ def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
 def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
     compare = _COMPARISONS[node.operator]
     if isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
-        # Most conditions are just this, and this is three times as fast.
+        # Fast path for the most common condition, an attribute compared with a number: three times faster.
         name, constant = node.left.name, node.right.value
         if type(constant) is int or type(constant) is float:
 
@@ -313,13 +319,15 @@ def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Ev
             return None
         if type(result) is int:
             return result if INTEGER_LOWEST <= result <= INTEGER_HIGHEST else float(result)
-        return result if result - result == 0 else None  # neither infinite nor NaN
+        return result if result - result == 0 else None  # infinity and NaN become unknown
 
     return arithmetic
 
 
 def _predicate(predicate: Predicate, context: Context) -> Callable[[Attributes], bool | None]:
-    """Return the test of a predicate. It is unknown while a `$name` in it has no value, or an unsuitable one."""
+    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or has an invalid
+    value.
+    """
     if not names_of(predicate):
         return partial(evaluate, predicate)
 

@@ -1,14 +1,16 @@
-"""`when`, `until`, `lasting`, `ended_for`: tells when a condition begins and when it ends.
+"""The `when` rule (with `until`, `lasting` and `ended_for`): emits a result when a condition starts and ends.
 
-    OFF      -- when --> PENDING    it has begun, and is told if it lasts
-    PENDING  -- until --> OFF       it was too short
-    PENDING  -- lasting is over --> ON, "entered"
+Each key has this state machine:
+
+    OFF      -- when --> PENDING    the condition has started, but is not reported yet
+    PENDING  -- until --> OFF       it ended before `lasting` elapsed
+    PENDING  -- `lasting` elapses --> ON, emits "entered"
     ON       -- until --> ENDING
-    ENDING   -- when --> ON         the pause was too short
-    ENDING   -- ended_for is over --> OFF, "left"
+    ENDING   -- when --> ON         it resumed before `ended_for` elapsed
+    ENDING   -- `ended_for` elapses --> OFF, emits "left"
 
-`until` left out is where `when` is false. What is unknown changes nothing. Windows lose values by the clock, so that a
-condition may begin or end without a reading.
+`until` defaults to "`when` is false". An unknown result causes no transition. Values expire from windows over time, so
+a condition can start or end without a reading.
 """
 
 from __future__ import annotations
@@ -27,18 +29,19 @@ OFF, PENDING, ON, ENDING = range(4)
 
 
 class ConditionRow(FoldRow, array_like=True, tag=10):
-    """state_us: when the present state ends by the clock. since_us: when the condition began; when it ended, if ENDING.
-    newest: the reading that came last."""
+    """The per-key state of a `when` rule."""
 
     state: int = OFF
     state_us: int = NEVER
+    """The time at which PENDING or ENDING times out."""
     since_us: int = 0
+    """The time at which the condition started or, in state ENDING, ended."""
     newest: Arrival | None = None
     memory: list[Kept] = msgspec.field(default_factory=list)
 
 
 class ConditionRule(Rule):
-    """Tells "entered" and "left"."""
+    """Emits "entered" when a key's condition starts, and "left" when it ends."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.when is not None
@@ -49,11 +52,11 @@ class ConditionRule(Rule):
         self._ended_for_us = query.ended_for or 0
 
     def new(self, at_us: int) -> ConditionRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return ConditionRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Update the key's state with a reading, and evaluate the condition."""
         row.newest = arrival
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -61,7 +64,7 @@ class ConditionRule(Rule):
         return self._judge(row, attributes, at_us)
 
     def fire(self, row: ConditionRow, at_us: int) -> list[Told]:
-        """End the present state if it is over, then let windows lose what is too old."""
+        """Complete a PENDING or ENDING state that has timed out, then expire old window values and re-evaluate."""
         told = self._end_state(row, at_us)
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -101,7 +104,7 @@ class ConditionRule(Rule):
         return [Told("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
 
     def postpone(self, row: ConditionRow, by_us: int) -> bool:
-        """Move the end of `lasting` or `ended_for`. Windows stay: an old reading is old, pause or not."""
+        """Postpone the `lasting` or `ended_for` deadline. Window values still expire at their original times."""
         if row.state_us == NEVER:
             return False
         row.state_us += by_us
@@ -109,15 +112,15 @@ class ConditionRule(Rule):
         return True
 
     def is_empty(self, row: ConditionRow) -> bool:
-        """Tell whether a new row would do as well."""
+        """Return whether the key's state equals the initial state."""
         return row.state == OFF and not self._memory.used
 
     def forgettable(self, row: ConditionRow) -> bool:
-        """Tell whether the condition is off: one that holds is kept, however long nothing comes."""
+        """Return whether the condition is off. A key with an active condition is never evicted for being idle."""
         return row.state == OFF
 
     def describe(self, row: ConditionRow, now_us: int) -> str:
-        """Say whether the condition holds, and when that is told."""
+        """Describe whether the condition holds, and when the next result is due."""
         since, due = seconds_text(now_us - row.since_us), seconds_text(row.state_us - now_us)
         return {
             OFF: "its condition does not hold",
@@ -127,11 +130,11 @@ class ConditionRule(Rule):
         }[row.state]
 
     def size(self, row: ConditionRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest) + self._memory.size(row.memory)
 
     def current(self, row: ConditionRow) -> list[Told]:
-        """Return "entered" where the condition holds."""
+        """Return an "entered" result if the key's condition is active."""
         if row.state not in (ON, ENDING):
             return []
         return [Told("entered", row.time_us, row.newest, since_us=row.since_us)]

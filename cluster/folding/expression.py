@@ -1,19 +1,19 @@
-"""The nodes of a rule's expressions: what a condition, a score or an aggregate is made of.
+"""The syntax tree of rule expressions: conditions, ranking scores and aggregates.
 
-Conditions are the filter language with values on both sides, arithmetic, and functions of the *row*: of what was
-received before with the same key.
+Expressions extend the filter language with arithmetic, expressions on both sides of a comparison, and stateful
+functions over earlier readings with the same key:
 
-    no2                       the value in this reading
-    last(no2)                 the newest value in the row: joins sources that send one attribute each
-    mean(no2, 30m)            over the last 30 minutes; without a time over everything since the row began.
-                              Also min, max, sum and count
-    how_many(sensor, no2 > 4) how many sensors' newest reading satisfies this; without a condition, how many there are
-    told(no2)                 the value when something was last told about this key
-    $limit                    the value in the client's context at this moment
+    no2                       the attribute's value in the current reading
+    last(no2)                 the key's most recent value; joins sources that each send one attribute
+    mean(no2, 30m)            the mean of the last 30 minutes, or of all the key's readings if no window is given;
+                              likewise min, max, sum and count
+    how_many(sensor, no2 > 4) the number of sensors whose latest reading satisfies the optional condition
+    told(no2)                 the value at the time of the key's last result
+    $limit                    the current value of a context variable
     abs(x)                    the absolute value
-    distance(lat, lon, 40.4, -3.7)   metres to a place
+    distance(lat, lon, 40.4, -3.7)   the distance to a point, in metres
 
-`compiled.py` evaluates them, `printer.py` turns them into text again.
+`compiled.py` evaluates the nodes, and `printer.py` formats them as text.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ AGGREGATES = ("mean", "min", "max", "sum", "count")
 
 
 class Constant(msgspec.Struct, frozen=True):
-    """A value as written."""
+    """A literal number, string or bool."""
 
     value: Scalar
 
 
 class PresentValue(msgspec.Struct, frozen=True):
-    """The value of this reading's attribute."""
+    """The value of an attribute in the current reading."""
 
     name: str
 
@@ -55,7 +55,7 @@ class Absolute(msgspec.Struct, frozen=True):
 
 
 class Distance(msgspec.Struct, frozen=True):
-    """`distance(latitude, longitude, to_latitude, to_longitude)`: metres between the reading's place and another."""
+    """`distance(latitude, longitude, to_latitude, to_longitude)`: metres from the reading's location to a point."""
 
     latitude: str
     longitude: str
@@ -64,37 +64,38 @@ class Distance(msgspec.Struct, frozen=True):
 
 
 class LastValue(msgspec.Struct, frozen=True):
-    """`last(name)`."""
+    """`last(name)`: the attribute's most recent non-null value for this key."""
 
     name: str
 
 
 class LastTold(msgspec.Struct, frozen=True):
-    """`told(name)`."""
+    """`told(name)`: the attribute's value when the rule last emitted a result for this key."""
 
     name: str
 
 
 class Aggregate(msgspec.Struct, frozen=True):
-    """`function(operand, span)`.
-
-    function: one of AGGREGATES. operand: None counts readings. span_us: None for everything since the row began.
-    """
+    """A call of one of AGGREGATES, such as `mean(no2, 30m)`."""
 
     function: str
     operand: ValueNode | None
+    """None for `count()`, which counts readings."""
     span_us: int | None
+    """The window length, or None to aggregate all of the key's readings."""
 
 
 class HowMany(msgspec.Struct, frozen=True):
-    """`how_many(name, condition)`; without a condition all are counted."""
+    """`how_many(name, condition)`: counts the values of `name` whose latest reading satisfies the optional
+    condition.
+    """
 
     name: str
     condition: ConditionNode | None
 
 
 class Compared(msgspec.Struct, frozen=True):
-    """`left operator right`, the operator being one of the filter language's comparisons."""
+    """A comparison of two expressions, such as `no2 > last(no2) + 5`."""
 
     operator: str
     left: ValueNode
@@ -102,9 +103,9 @@ class Compared(msgspec.Struct, frozen=True):
 
 
 class Tested(msgspec.Struct, frozen=True):
-    """A predicate of the filter language on a value: `last(door) in ("open", "ajar")`.
+    """A filter predicate applied to an expression's value, such as `last(door) in ("open", "ajar")`.
 
-    predicate: on an attribute without a name that counts, `TESTED`.
+    The predicate refers to that value by the placeholder attribute name `TESTED`.
     """
 
     operand: ValueNode
@@ -112,31 +113,31 @@ class Tested(msgspec.Struct, frozen=True):
 
 
 class Placed(msgspec.Struct, frozen=True):
-    """`within(...)`, `near(...)`, `exists name` or `missing name`, on this reading."""
+    """A `within(...)`, `near(...)`, `exists name` or `missing name` predicate on the current reading."""
 
     predicate: Predicate
 
 
 class Negated(msgspec.Struct, frozen=True):
-    """Kleene's negation."""
+    """Three-valued NOT: the negation of unknown is unknown."""
 
     operand: ConditionNode
 
 
 class AllOf(msgspec.Struct, frozen=True):
-    """Kleene's conjunction; without operands always true."""
+    """Three-valued AND. With no operands it is always true."""
 
     operands: tuple[ConditionNode, ...]
 
 
 class AnyOf(msgspec.Struct, frozen=True):
-    """Kleene's disjunction."""
+    """Three-valued OR: true if any operand is true, else unknown if any is unknown."""
 
     operands: tuple[ConditionNode, ...]
 
 
 class NotTrue(msgspec.Struct, frozen=True):
-    """`(operand) is not true`."""
+    """`(operand) is not true`: true if the operand is false or unknown."""
 
     operand: ConditionNode
 
@@ -161,7 +162,7 @@ RowFunction = LastValue | LastTold | Aggregate | HowMany
 
 
 def children(node: Node) -> tuple[Node, ...]:
-    """Return the nodes right below this one."""
+    """Return the direct children of an expression node."""
     if isinstance(node, Arithmetic | Compared):
         return node.left, node.right
     if isinstance(node, AllOf | AnyOf):
@@ -176,7 +177,7 @@ def children(node: Node) -> tuple[Node, ...]:
 
 
 def walk(*nodes: Node | None) -> Iterator[Node]:
-    """Yield each node, parents first."""
+    """Yield all nodes of the expressions in pre-order."""
     waiting = [node for node in reversed(nodes) if node is not None]
     while waiting:
         node = waiting.pop()
@@ -185,5 +186,5 @@ def walk(*nodes: Node | None) -> Iterator[Node]:
 
 
 def looks_back(*nodes: Node | None) -> bool:
-    """Tell whether an expression uses a function of the row."""
+    """Return whether any of the expressions uses a stateful function: `last`, `told`, `how_many` or an aggregate."""
     return any(isinstance(node, RowFunction) for node in walk(*nodes))

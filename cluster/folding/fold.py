@@ -1,17 +1,18 @@
-"""A fold: the state behind one subscription, one row for each key, and the clock that makes rows due.
+"""Runs one subscription's rule: keeps a row of state per key, and fires the rows' timers.
 
-Rows are judged at a reading's own time, timers by the fold's clock, which is a little behind: a reading that comes late
-still stops an alarm about silence. At one moment what is due comes first, then the reading; a reading of time t is in a
-window for [t, t + length). Within a row time never goes back: what comes out of order counts as of the row's time. (A
-row that has nothing to remember is removed, and its time with it.)
+Readings are evaluated at their own timestamp. Timers fire on the rule's clock, which lags slightly, so a delayed
+reading can still prevent a silence alarm. At equal times, timers fire before the reading is processed. A reading with
+timestamp t is in a window during [t, t + length). Time is monotonic per key: an out-of-order reading is processed at
+the key's latest time, unless the key's row was empty and has been removed.
 
-    best effort   readings are taken as they come
-    ordered       they wait until the clock has reached them, and are taken by time, publisher, instance and sequence
-    at            an attribute is their time; the clock is the latest of these times minus `late`, and only readings
-                  move it
+There are three time modes:
 
-The connection point calls `take` with each match and `advance` with its clock, which it keeps still while matches can't
-come.
+    default   readings are processed in arrival order
+    ordered   readings are buffered until the clock reaches them, and processed by (time, publisher, instance, sequence)
+    at        event time comes from an attribute; the clock is the latest event time minus `late` (a watermark)
+
+The connection point calls `take` with each matching publication and `advance` with the time. It stops the clock while
+matches cannot be delivered.
 """
 
 from __future__ import annotations
@@ -40,14 +41,13 @@ from cluster.language.context import NO_CONTEXT, Context
 
 AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
 FARTHEST_US = 1 << 61
-"""Before 1970: 73,000 years. What is farther away has no room on the wire."""
+"""How far before 1970 an event time may be (73,000 years). Earlier times do not fit the wire format."""
 AHEAD_US = 60 * SECOND
-"""So far ahead of the clock on the wall an attribute may say that a reading was made. One sensor with a wrong clock
-would close everybody's windows."""
+"""How far an event time may be ahead of the wall clock. Otherwise one sensor's bad clock would close every window."""
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
-"""What a fold without rows takes in memory, about, and more for each character of its rule."""
+"""Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
 TIMERS_FEW = 64
-"""So many timers are never too many, however few rows there are."""
+"""The timer heap is rebuilt when it has this many entries more than four times the number of keys."""
 ONE_KEY = key_of_values(())
 FORMAT = 1
 
@@ -55,9 +55,10 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 class FoldState(msgspec.Struct, array_like=True):
-    """A fold as data. format: FORMAT of the release that wrote it. pause: see `Fold.pause`. parts: its limit."""
+    """The serialised state of a rule."""
 
     format: int
+    """The FORMAT number of the release that wrote the state."""
     query: str
     told: int
     clock_us: int
@@ -65,26 +66,26 @@ class FoldState(msgspec.Struct, array_like=True):
     rows: dict[Key, AnyRow]
     waiting: list[tuple[int, Arrival]]
     pause: tuple[int, int] = (0, 0)
+    """Start and end of the most recent outage; see `Fold.pause`."""
     parts: int = 0
+    """The value of `FoldLimits.parts` when the state was written."""
 
 
 RowStep = tuple[int, Arrival | None]
-"""What a row has taken, and at which time: a reading, or with None its timer."""
+"""One input to a key's state, for replay: its time, and the reading or None for a timer."""
 
 
 @dataclass(slots=True)
 class FoldChanges:
-    """What has changed in a fold since it was last saved.
-
-    rows:    by key, the steps that the row has taken; None if it is new, gone or changed in another way.
-    waiting: readings that have begun to wait for the clock, with their time; None for those that wait no more.
-    """
+    """The changes to a rule's state since it was last persisted."""
 
     rows: dict[Key, list[RowStep] | None]
+    """The inputs applied to each changed key, or None if its row must be rewritten or deleted as a whole."""
     waiting: dict[Arrival, int | None]
+    """The timestamp of each reading added to the reorder buffer, or None for a reading removed from it."""
 
     def step(self, key: Key, at_us: int, arrival: Arrival | None) -> None:
-        """Note a step of a row."""
+        """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""
         steps = self.rows.setdefault(key, [])
         if steps is not None:
             steps.append((at_us, arrival))
@@ -94,16 +95,14 @@ _state_of_bytes = msgspec.msgpack.Decoder(FoldState)
 
 
 class Fold:
-    """The state behind one subscription.
+    """The running state of one subscription's rule.
 
-    told:    how many things it has told; their numbers are 1 to this.
-    clock_us: what is due up to here was done. keyless: readings without the attributes of their key or time.
-    size:    about how many bytes it takes with all rows.
-    last_key: of the reading that was taken last; None if it has no row yet.
-    changes: where the fold is kept on disk (`records.py`); else None.
-    _timers: (due, key), the earliest first; `_scheduled` has the one that counts for each key. It may be too early,
-             never too late.
-    _waiting: where it is ordered, what the clock has not reached.
+    Args:
+        query: The parsed rule.
+        since_us: The start time on the rule's clock.
+        limits: Limits on the state of this rule.
+        budget: A memory budget shared with other rules.
+        context: The values of `$names`. The caller may modify the mapping at any time.
     """
 
     def __init__(
@@ -114,39 +113,43 @@ class Fold:
         budget: FoldBudget | None = None,
         context: Context = NO_CONTEXT,
     ) -> None:
-        """since_us: when it begins, by the fold's clock; budget: what it shares with other folds.
-
-        context: the values of `$names`; its owner may change them at any time.
-        """
         self.query = query
         self.limits = limits or FoldLimits()
         self.rows: dict[Key, AnyRow] = {}
         self.told = self.keyless = self.size = 0
+        """Number of results emitted so far, which is also the latest result's sequence number."""
         self._own_size = FOLD_SIZE + CHARACTER_SIZE * len(query.text)
         self.clock_us = 0 if query.at is not None else since_us
+        """The rule's clock. All timers up to this time have fired."""
         self._budget = budget or FoldBudget(self.limits.keys, NEVER)
         self._weigh_itself()
         self._context = context
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
         self.last_key: Key | None = None
+        """The key of the most recent reading; None if that reading is buffered or has no key."""
         self.changes: FoldChanges | None = None
+        """Changes that are not yet persisted; None if the rule is not durable."""
         self._is_full = False
         self._timers: list[tuple[int, Key]] = []
+        """A heap of (due time, key). Only the entry in `_scheduled` is live; it may fire early, but never late."""
         self._scheduled: dict[Key, int] = {}
         self._waiting: list[tuple[int, str, int, int, Arrival, dict[str, Any], bool]] = []
+        """The reorder buffer of an `ordered` rule: a heap of the readings that the clock has not reached."""
         self._sweep_us = since_us + self.limits.forget_us
         for key in query.expected_keys():
             row = self._rule.new(since_us)
             self._rule.expect(row)
             self._keep(key, row)
 
-    # What comes ----------------------------------------------------------------------------------------------------
+    # Input ---------------------------------------------------------------------------------------------------------
 
     def take(self, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[Told]:
-        """Take a reading that matches the subscription's filter; return what it makes the fold tell.
+        """Process a reading that matched the subscription's filter, and return the results. `now_us` is wall-clock
+        time.
 
-        now_us: the clock on the wall. Raises: RefusedError where the fold's answer would be wrong from here on.
+        Raises:
+            RefusedError: A state limit was exceeded, so later results would be wrong.
         """
         clock_us = self.clock_us
         told: list[Told] = []
@@ -170,19 +173,20 @@ class Fold:
             if self.query.at is not None:
                 told = self._pass(own_us - (self.query.late or 0))
             elif len(self._waiting) > self.limits.parts:
-                told = self._next_waiting()  # before its time, and nothing is lost
+                # the buffer is full: process the oldest reading early instead of dropping it
+                told = self._next_waiting()
         else:
             told += self._fold(own_us, arrival, attributes, is_late)
         return self._numbered(told)
 
     def advance(self, clock_us: int) -> list[Told]:
-        """Do what is due up to this time of the fold's clock; return what that makes the fold tell."""
+        """Advance the rule's clock, and return the results of the timers and buffered readings that become due."""
         if self.query.at is not None:
             return []
         return self._numbered(self._pass(clock_us))
 
     def pause(self, begin_us: int, end_us: int) -> None:
-        """Leave a time in which no reading could come out of `silent`, `lasting` and `ended_for`."""
+        """Exclude an outage, when no reading could arrive, from the `silent`, `lasting` and `ended_for` timers."""
         if self.query.at is not None or end_us <= begin_us:
             return
         self._rule.set_pause((begin_us, end_us))
@@ -191,7 +195,7 @@ class Fold:
                 self.changes.rows[key] = None
 
     def current(self) -> list[Told]:
-        """Return what holds now, as if it was told anew."""
+        """Return results that restate the current state, such as active alarms, with new sequence numbers."""
         told = []
         for key, row in self.rows.items():
             for one in self._rule.current(row):
@@ -200,7 +204,7 @@ class Fold:
         return self._numbered(told)
 
     def describe(self, key: Key | None, now_us: int) -> str:
-        """Say how the row of a key stands, for people. key: as `last_key`."""
+        """Describe a key's state for a user who asks why there was no result. `key` is a value of `last_key`."""
         if key is None:
             return "it waits for its turn, or lacks what 'per' or 'at' names"
         row = self.rows.get(key)
@@ -210,18 +214,18 @@ class Fold:
 
     @property
     def due_us(self) -> int:
-        """When `advance` has something to do, at the earliest; NEVER if only a reading can change anything."""
+        """The earliest time at which `advance` may have work to do; NEVER if only a reading can change the state."""
         if self.query.at is not None:
             return NEVER
         timer = self._timers[0][0] if self._timers else NEVER
         return min(timer, self._waiting[0][0], self._sweep_us) if self._waiting else min(timer, self._sweep_us)
 
-    # Inside --------------------------------------------------------------------------------------------------------
+    # Timers and rows -----------------------------------------------------------------------------------------------
 
     def _pass(self, clock_us: int) -> list[Told]:
-        """Let the clock go on to this time, and do what is due.
+        """Advance the clock, and process the due timers and buffered readings.
 
-        That may be something although the clock stands still: a late reading has made it due in the past.
+        Timers can be due even if the clock does not move, because a late reading can set one in the past.
         """
         clock_us = max(clock_us, self.clock_us)
         told: list[Told] = []
@@ -240,7 +244,7 @@ class Fold:
         return self._fire(own_us) + self._fold(own_us, arrival, attributes, False)
 
     def _fire(self, until_us: int) -> list[Told]:
-        """Do what is due in all rows up to this time, in its order."""
+        """Fire the timers of all keys up to `until_us`, in time order."""
         told: list[Told] = []
         while self._timers and self._timers[0][0] <= until_us:
             due_us, key = heappop(self._timers)
@@ -267,7 +271,7 @@ class Fold:
         return told
 
     def _fold(self, own_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool) -> list[Told]:
-        """Take a reading into its row."""
+        """Update the key's state with a reading, and return the results."""
         key = ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
         if key is None:
             self.keyless += 1
@@ -334,13 +338,13 @@ class Fold:
             self._scheduled[key] = row.due_us
             heappush(self._timers, (row.due_us, key))
             if len(self._timers) > 4 * len(self.rows) + TIMERS_FEW:
-                # Most are of rows that are gone, or due at another time: a flapping condition makes one each time.
+                # Most heap entries are stale (a flapping condition adds one per change), so rebuild the heap.
                 self._scheduled = {key: row.due_us for key, row in self.rows.items() if row.due_us < NEVER}
                 self._timers = [(due_us, key) for key, due_us in self._scheduled.items()]
                 heapify(self._timers)
 
     def _forget(self, clock_us: int) -> None:
-        """Remove the rows of keys of which nothing has come for long, and for which nothing is due."""
+        """Evict the keys that have been idle for `limits.forget_us` and have no pending timer."""
         self._sweep_us = clock_us + self.limits.forget_us // 8
         before_us = clock_us - self.limits.forget_us
         for key, row in [one for one in self.rows.items() if one[1].time_us <= before_us]:
@@ -354,33 +358,34 @@ class Fold:
         return told
 
     def close(self) -> None:
-        """Give back what the fold takes of the budget that it shares."""
+        """Discard the state, and release its share of the memory budget."""
         self._budget.add(-len(self.rows), -self.size)
         self.rows, self.size, self._timers, self._scheduled, self._waiting = {}, 0, [], {}, []
 
-    # As data -------------------------------------------------------------------------------------------------------
+    # Serialisation -------------------------------------------------------------------------------------------------
 
     def head(self) -> FoldState:
-        """Return the state without rows and waiting readings."""
+        """Return the serialisable state without the per-key rows and the buffered readings."""
         pause, parts = self._rule.pause, self.limits.parts
         return FoldState(FORMAT, self.query.text, self.told, self.clock_us, self._is_full, {}, [], pause, parts)
 
     def waiting(self) -> list[tuple[int, Arrival]]:
-        """Return the readings that wait for the clock, each with its time, in order."""
+        """Return the reorder buffer's contents as (timestamp, reading), in processing order."""
         return [(one[0], one[4]) for one in sorted(self._waiting, key=lambda one: one[:4])]
 
     def encoded(self) -> bytes:
-        """Return the state as bytes, for `restore`."""
+        """Serialise the whole state, for `restore`."""
         return msgspec.msgpack.encode(msgspec.structs.replace(self.head(), rows=self.rows, waiting=self.waiting()))
 
     def restore(self, state: bytes) -> None:
-        """Take up an encoded state, as `resume` does."""
+        """Load the state from the output of `encoded`. Raises ValueError like `resume`."""
         self.resume(_state_of_bytes.decode(state), {})
 
     def resume(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
-        """Take up a state of the same query, and the steps that its rows took later; timers are made from the rows.
+        """Load a saved state, replay the inputs logged after it (`steps`), and rebuild the timers.
 
-        Raises: ValueError for a state that is another query's, or in a format that this release does not know.
+        Raises:
+            ValueError: The state belongs to a different rule, or has an unknown format.
         """
         if found.format != FORMAT or found.query != self.query.text:
             raise ValueError("the state is of another query or format")
@@ -391,7 +396,8 @@ class Fold:
         self._rule.set_pause(found.pause)
         self.told, self.clock_us, self._is_full = found.told, found.clock_us, found.is_full
         if self.query.at is None:
-            self._sweep_us = found.clock_us  # or a fold that is resumed every few days would never forget a key
+            # otherwise a rule that is restored every few days would never evict idle keys
+            self._sweep_us = found.clock_us
         for key, row in found.rows.items():
             row.size = 0
             self._keep(key, row)
@@ -400,7 +406,9 @@ class Fold:
             heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
 
     def _repeat(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
-        """Have rows take their steps again, under the limit of that time. What they tell was told then."""
+        """Replay logged inputs with the limits that applied then. Their results were already emitted, and are
+        dropped.
+        """
         rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
         rule.set_pause(found.pause)
         try:

@@ -1,11 +1,10 @@
-"""The key of a reading: to which row of a fold it belongs.
+"""Computes a reading's grouping key from a rule's `per` clause. A rule keeps separate state for each key.
 
-`per` names it: attributes (`station`, or `city, station`), `cell(lat, lon, 1000)` for squares of 1000 metres,
-`publisher()` for who sent it, or `all` for one row of everything. A key is bytes that are equal where the values are:
-1 and 1.0 are, 1 and true are not.
+`per` takes attributes (`station`, or `city, station`), `cell(lat, lon, 1000)` for grid cells of 1000 metres,
+`publisher()` for the publisher's client id, or `all` for a single key. Keys are encoded as bytes; 1 and 1.0 give the
+same key, but 1 and true do not.
 
-Cells cover the whole earth. All are equally high; in each row, between two latitudes, they are as wide as high at the
-row's middle.
+The grid covers the whole earth. All cells have the same height, and are square at the middle latitude of their row.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ PARTS_MOST = 8
 METRES_PER_DEGREE = math.pi * geo.EARTH_RADIUS_METRES / 180
 
 _BEFORE_DATE_LINE = 180 - 1e-9
-"""The easternmost longitude: at 180 itself the first column begins."""
+"""The largest longitude in the last grid column. Exactly 180 wraps around to the first column."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Scalar]).decode
 
 
 class AttributeKey(msgspec.Struct, frozen=True):
-    """The value of an attribute."""
+    """A key component that is the value of an attribute."""
 
     name: str
 
@@ -43,14 +42,16 @@ class AttributeKey(msgspec.Struct, frozen=True):
 
 
 class PublisherKey(msgspec.Struct, frozen=True):
-    """The client id of who published."""
+    """A key component that is the publisher's client id."""
 
     def __str__(self) -> str:
         return "publisher()"
 
 
 class GridCell(msgspec.Struct, frozen=True):
-    """A square of the earth, as two numbers: its row from the equator, its column from the date line."""
+    """A key component that is the grid cell of the reading's location: (row from the equator, column from the date
+    line).
+    """
 
     latitude: str
     longitude: str
@@ -60,11 +61,11 @@ class GridCell(msgspec.Struct, frozen=True):
         return f"cell({name_text(self.latitude)}, {name_text(self.longitude)}, {literal_text(self.metres)})"
 
     def row(self, latitude: float) -> int:
-        """Return the row of a latitude."""
+        """Return the index of the grid row that contains a latitude."""
         return math.floor(latitude * METRES_PER_DEGREE / self.metres)
 
     def column(self, row: int, longitude: float) -> int:
-        """Return the column of a longitude in a row."""
+        """Return the index of the grid column that contains a longitude in the given row."""
         middle = min(90.0, max(-90.0, (row + 0.5) * self.metres / METRES_PER_DEGREE))
         across = (longitude + 180) % 360 * METRES_PER_DEGREE * math.cos(math.radians(middle))
         return math.floor(across / self.metres)
@@ -78,7 +79,7 @@ class GridCell(msgspec.Struct, frozen=True):
         return max(row * height, -90.0), west, min((row + 1) * height, 90.0), min(west + width, 180.0)
 
     def cells(self, south: float, west: float, north: float, east: float) -> Iterator[tuple[int, int]]:
-        """Yield the cells that a box touches."""
+        """Yield (row, column) of every cell that intersects a bounding box."""
         for row in range(self.row(south), self.row(north) + 1):
             for low, high in ((west, east),) if west <= east else ((west, 180), (-180, east)):
                 last = self.column(row, min(high, _BEFORE_DATE_LINE))
@@ -90,7 +91,7 @@ KeyPart = AttributeKey | PublisherKey | GridCell
 
 
 class Per(msgspec.Struct, frozen=True):
-    """How keys are made; without parts there is one row for everything."""
+    """A parsed `per` clause. With no parts (`per all`), all readings share one key."""
 
     parts: tuple[KeyPart, ...]
 
@@ -127,17 +128,17 @@ def _plain(value: float) -> int | float:
 
 
 def key_of_values(values: Iterable[Scalar]) -> Key:
-    """Return the key of these values, as `Per.key` makes it."""
+    """Encode values as a key, in the same way as `Per.key`."""
     return _encode([_plain(one) if type(one) is float else one for one in values])
 
 
 def key_values(key: Key) -> tuple[Scalar, ...]:
-    """Return what a key was made of."""
+    """Decode a key into its component values."""
     return tuple(_decode(key))
 
 
 def parse_per(parser: ExpressionParser) -> Per:
-    """Read what is behind `per`."""
+    """Parse the arguments of a `per` clause."""
     if parser.accept_word("all"):
         return Per(())
     parts = [_part(parser)]

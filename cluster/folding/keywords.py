@@ -1,6 +1,7 @@
-"""The same queries from Python keywords, as `subscribe()` takes them.
+"""Builds a rule from the keyword arguments of `subscribe()`.
 
-Each rule has a class of keywords here, so that editors complete what goes together, and type checkers refuse the rest.
+Each rule has a TypedDict of its keywords, so that editors can complete them and type checkers reject invalid
+combinations.
 """
 
 from __future__ import annotations
@@ -23,64 +24,57 @@ if TYPE_CHECKING:
 
 
 class TimeKeywords(TypedDict, total=False):
-    """What every rule takes.
-
-    ordered: readings wait until all of that time have come, and are taken by time, whoever published them.
-    at:      an attribute that holds a reading's own time, in seconds since 1970; late: how late one may come.
-    shared:  all who subscribe to this filter and rule share one state, which outlives their connections.
-    """
+    """The keywords that every rule accepts."""
 
     ordered: bool
+    """Buffer readings briefly, and process them in timestamp order across all publishers."""
     at: str
+    """The attribute that holds the event time, in seconds since 1970."""
     late: Duration
+    """The allowed lateness of readings, when `at` is given."""
     shared: bool
+    """Share one state among all subscribers of this filter and rule. The state outlives their connections."""
 
 
 class WhenKeywords(TimeKeywords, total=False):
-    """Tell when a condition begins and ends, for each key.
-
-    when:      it begins when this is true, for at least `lasting`.
-    until:     it ends when this is true, for at least `ended_for`; left out, when `when` is false.
-    silent:    besides, tell when nothing came for so long; expect: also of these, though nothing was ever heard.
-    per:       what has a state of its own, such as "station".
-    """
+    """Keywords of the `when` rule, which notifies when a condition starts and ends for a key."""
 
     when: Required[Condition]
+    """The condition starts once this has been true for `lasting`."""
     until: Condition
+    """The condition ends once this has been true for `ended_for`. Defaults to `when` being false."""
     lasting: Duration
     ended_for: Duration
     silent: Duration
+    """Also notify when a key has sent nothing for this long. `expect` adds keys that have never been seen."""
     expect: str | Iterable[tree.Scalar]
     per: Required[str | Sequence[str]]
+    """The grouping key, such as "station". Each key has its own state."""
 
 
 class SilentKeywords(TimeKeywords, total=False):
-    """Tell when nothing came for so long, and when something comes again, for each key.
-
-    expect: keys that are missed from the start, or "box(south, west, north, east)" for all cells in it.
-    """
+    """Keywords of the `silent` rule, which notifies when a key stops sending readings and when it resumes."""
 
     silent: Required[Duration]
     expect: str | Iterable[tree.Scalar]
+    """Keys to watch even before their first reading, or "box(south, west, north, east)" for all grid cells in it."""
     per: Required[str | Sequence[str]]
 
 
 class TopKeywords(TimeKeywords, total=False):
-    """Give a reading when it becomes one of the first `top` of the time `within`.
-
-    by:       what they are ranked by, and which come first: "no2 desc" the highest, "no2 asc" the lowest.
-    distinct: an attribute; each of its values has one place, by its best reading.
-    """
+    """Keywords of the `top` rule, which delivers a reading when it enters the top N of the sliding window `within`."""
 
     top: Required[int]
     by: Required[str]
+    """The ranking expression and direction: "no2 desc" for the highest values, "no2 asc" for the lowest."""
     within: Required[Duration]
     distinct: str
+    """An attribute. Only the best reading for each of its values is ranked."""
     per: str | Sequence[str]
 
 
 class AtMostKeywords(TimeKeywords, total=False):
-    """Give the first `at_most` readings of each key in each period of the length `within`."""
+    """Keywords of the `at_most` rule, which delivers only the first N readings per key in each period of `within`."""
 
     at_most: Required[int]
     within: Required[Duration]
@@ -88,38 +82,34 @@ class AtMostKeywords(TimeKeywords, total=False):
 
 
 class EveryKeywords(TimeKeywords, total=False):
-    """Give what came once in each period, and at once what is urgent.
-
-    latest: an attribute; of readings with the same value only the newest is given.
-    """
+    """Keywords of the `every` rule, which delivers readings in one batch per period, and `urgent` ones immediately."""
 
     every: Required[Duration]
     latest: str
+    """An attribute. Only the newest reading for each of its values is delivered."""
     urgent: Condition
 
 
 class OnlyKeywords(TimeKeywords, total=False):
-    """Give each reading for which a condition holds that may look back, as `abs(x - told(x)) >= 5`."""
+    """Keywords of the `only` rule, which filters readings by a stateful condition such as `abs(x - told(x)) >= 5`."""
 
     only: Required[Condition]
     per: str | Sequence[str]
 
 
 class ShowKeywords(TimeKeywords, total=False):
-    """Give aggregates, such as "mean(no2), count()", instead of readings.
-
-    every:  once in each such period; left out, at each reading.
-    within: of what came in this time; left out, of one period, or of everything.
-    """
+    """Keywords of the `show` rule, which delivers aggregates such as "mean(no2), count()" instead of readings."""
 
     show: Required[str | Sequence[str]]
     within: Duration
+    """The window length. Defaults to one period of `every`, or to all readings without `every`."""
     every: Duration
+    """The reporting interval. By default, every reading triggers a report."""
     per: str | Sequence[str]
 
 
 class AnyRuleKeywords(TimeKeywords, total=False):
-    """The keywords of all rules, for `define`; the classes above say which go together."""
+    """The keywords of all rules combined, for `define`. The per-rule classes show the valid combinations."""
 
     when: Condition
     until: Condition
@@ -155,9 +145,10 @@ def query_of(**keywords: Unpack[EveryKeywords]) -> Query: ...
 @overload
 def query_of(**keywords: Unpack[OnlyKeywords]) -> Query: ...
 def query_of(**keywords: Any) -> Query:
-    """Return the query of these keywords.
+    """Build and validate a rule from keyword arguments.
 
-    Raises: FilterError that names the keyword; its position is within that keyword's text.
+    Raises:
+        FilterError: A keyword is invalid. The error names it, and its position is an offset into that keyword's text.
     """
     given = {name: value for name, value in keywords.items() if value is not None and value is not False}
     for name in given:
@@ -165,7 +156,7 @@ def query_of(**keywords: Any) -> Query:
             raise FilterError(
                 f"unknown keyword {name!r}, known are {', '.join(dict.fromkeys((*RULES, *OPTION_WORDS)))}"
             )
-    # `silent` is an option of `when`, `every` one of `show`: the first rule that takes all the others is meant.
+    # `silent` and `every` are both rules and options, so choose the first rule that accepts the others as options.
     rules = [rule for rule in RULES if rule in given]
     rule = next((one for one in rules if all(other == one or other in OPTIONS[one] for other in rules)), None)
     if rule is None:
@@ -182,7 +173,7 @@ def query_of(**keywords: Any) -> Query:
 
 
 def _read(name: str, value: Any, fields: dict[str, Any]) -> None:
-    """Read the value of a keyword into the fields of a Query."""
+    """Parse one keyword's value and store it in `fields`, the arguments for Query."""
     if name in TIMES:
         try:
             seconds = seconds_of(value, name)

@@ -1,8 +1,7 @@
-"""Text of a rule -> tokens.
+"""Splits the text of a rule into tokens.
 
-Names, strings and comparison signs are those of filters. Besides there are the signs of arithmetic, and numbers with a
-unit of time attached: `10m`, `1h30m`. A token is (kind, value, position); the kinds are `name`, `quoted` (a name in
-backticks), `context`, `literal`, `time` (a number with a unit, as microseconds), `end`, `error`, and each sign itself.
+The tokens are those of filters (`language/lexer.py`), plus the arithmetic operators and `time`: a duration such as
+`10m` or `1h30m`, whose value is in microseconds.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from cluster.language.lexer import SYNONYMS, Token, tokens_of
 from cluster.language.limits import FilterLimits
 
 SECOND = 1_000_000
-"""Microseconds. All times of a fold are in microseconds, so that two of them are equal or not."""
+"""One second in microseconds. Rules use integer microseconds so that times compare exactly."""
 
 _LONGEST = 1e12
-"""A longer time is read as this one, which is beyond every limit too."""
+"""Numbers in a duration are capped at this value, which still exceeds every limit."""
 _UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
 _NUMBER = r"(?:0|[1-9][0-9]*)(?:\.[0-9]+)?"
 _TIME_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({_UNIT})")
@@ -38,9 +37,10 @@ _TOKEN = re.compile(
 
 
 def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
-    """Return the tokens of a text, closed by one `end` or `error` token; an error's value is its reason.
+    """Tokenise a rule. The list ends with an `end` token, or with an `error` and a `limit` token.
 
-    Raises: FilterError at once for a text that is over the limit.
+    Raises:
+        FilterError: The text exceeds the size limit.
     """
     if len(text.encode(errors="surrogatepass")) > limits.text_bytes:
         raise FilterError(f"a text of more than {limits.text_bytes} bytes", limit=limits.text_bytes)
@@ -56,7 +56,7 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
             sign = SYNONYMS.get(value, value)
             tokens.append((sign, sign, position))
         else:
-            # What looks as in a filter means the same, and is refused for the same reasons.
+            # Delegate names and literals to the filter lexer, so that they have the same meaning and errors.
             (kind, same, offset), *rest = tokens_of(value, limits)
             tokens.append((kind, same, position + offset))
             if kind == "error":
@@ -66,12 +66,12 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
 
 
 def microseconds(text: str) -> int:
-    """Return a time such as `1h30m` in microseconds."""
+    """Convert a duration such as `1h30m` to microseconds."""
     return sum(round(min(float(number), _LONGEST) * UNITS[unit] * SECOND) for number, unit in _TIME_PART.findall(text))
 
 
 def time_text(microseconds: int) -> str:
-    """Return a time as it stands in the canonical text: in the largest unit of which it is a multiple."""
+    """Format a duration for canonical text, in the largest unit that divides it exactly."""
     for unit in ("d", "h", "m", "s", "ms"):
         size = round(UNITS[unit] * SECOND)
         if microseconds % size == 0:

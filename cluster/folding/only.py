@@ -1,7 +1,6 @@
-"""`only`: gives each reading for which a condition holds that may look back.
+"""The `only` rule: passes the readings that satisfy a condition, which may depend on earlier readings.
 
-While nothing was told of a key, `told(x)` has no value. A reading that has x is given then: it is what later ones are
-compared with.
+Before a key's first result, `told(x)` is unknown. The first reading that has `x` is then passed as the baseline.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from cluster.language.context import Context
 
 
 class OnlyRow(FoldRow, array_like=True, tag=16):
-    """has_told: something was given."""
+    """The per-key state of an `only` rule. `has_told` is set once a reading has been passed."""
 
     has_told: bool = False
     memory: list[Kept] = msgspec.field(default_factory=list)
 
 
 class OnlyRule(Rule):
-    """Tells "reading"."""
+    """Emits a "reading" result for each reading that satisfies the condition."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.only is not None
@@ -34,11 +33,11 @@ class OnlyRule(Rule):
         self._told_names = self._memory.told_names
 
     def new(self, at_us: int) -> OnlyRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Update the key's state with a reading, and emit the reading if the condition holds."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
@@ -53,13 +52,13 @@ class OnlyRule(Rule):
         return [Told("reading", at_us, arrival)]
 
     def is_empty(self, row: OnlyRow) -> bool:
-        """Tell whether a new row would do as well."""
+        """Return whether the condition is stateless, so that the key needs no row."""
         return not self._memory.used
 
     def describe(self, row: OnlyRow, now_us: int) -> str:
-        """Say that the reading was left out."""
+        """Explain that the reading was filtered out."""
         return "its condition does not hold for this reading"
 
     def size(self, row: OnlyRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self._memory.size(row.memory)

@@ -1,7 +1,8 @@
-"""`every`, `latest`, `urgent`: gives what came once in each period, and at once what is urgent.
+"""The `every` rule (with `latest` and `urgent`): buffers readings and releases them once per period.
 
-What is held of an urgent reading's publisher is given before it, so that each publisher's order holds. Nothing is left
-out, unless `latest` asks for the newest reading of each name alone. Periods are counted from 1970, UTC.
+An urgent reading is released immediately, after the buffered readings of the same publisher, which preserves
+per-publisher order. No reading is dropped, except that `latest` keeps only the newest for each value of an attribute.
+Periods are aligned to the Unix epoch.
 """
 
 from __future__ import annotations
@@ -19,23 +20,21 @@ from cluster.language.context import Context
 
 
 class PeriodRow(FoldRow, array_like=True, tag=15):
-    """The readings that wait for the end of the period. Each has a place: its number in the order of arrival.
-
-    held:       publisher -> place -> reading.
-    places:     value of `latest` -> publisher and place of the reading that waits.
-    next_place: of the reading that comes next.
-    """
+    """The buffer of an `every` rule: the readings that wait for the end of the period."""
 
     held: dict[str, dict[int, Arrival]] = msgspec.field(default_factory=dict)
+    """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
+    """For each value of the `latest` attribute, the publisher and arrival index of its buffered reading."""
     next_place: int = 0
+    """The arrival index for the next reading."""
     count: int = 0
     bytes: int = 0
     memory: list[Kept] = msgspec.field(default_factory=list)
 
 
 class PeriodRule(Rule):
-    """Tells "reading" and "urgent"."""
+    """Emits buffered readings as "reading" at the end of each period, and urgent ones immediately as "urgent"."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.every is not None
@@ -45,11 +44,11 @@ class PeriodRule(Rule):
         self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
 
     def new(self, at_us: int) -> PeriodRow:
-        """Return the one row."""
+        """Return an empty buffer. This rule has a single key."""
         return PeriodRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: PeriodRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading. What is held beyond the limit is given before its time, and nothing is lost."""
+        """Buffer a reading, or emit it if it is urgent. A full buffer is flushed early, so nothing is lost."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
@@ -71,7 +70,7 @@ class PeriodRule(Rule):
         return []
 
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
-        """Remove the older reading of the same name; readings without a name replace each other."""
+        """Drop the buffered reading with the same `latest` value. Readings without the attribute replace each other."""
         key = key_of_values((name,))
         before = row.places.get(key)
         if before is not None:
@@ -82,7 +81,7 @@ class PeriodRule(Rule):
         row.places[key] = arrival.publisher, row.next_place
 
     def _release(self, row: PeriodRow, publishers: list[str], at_us: int) -> list[Told]:
-        """Give what is held of these publishers, in the order in which it came."""
+        """Emit the buffered readings of these publishers, in arrival order."""
         released = [one for publisher in publishers for one in row.held.pop(publisher, {}).items()]
         if len(publishers) > 1:
             released.sort(key=lambda one: one[0])
@@ -97,21 +96,21 @@ class PeriodRule(Rule):
         return [Told("reading", at_us, arrival) for _, arrival in released]
 
     def fire(self, row: PeriodRow, at_us: int) -> list[Told]:
-        """End the period."""
+        """Flush the buffer at the end of the period."""
         return self._release(row, list(row.held), at_us)
 
     def is_empty(self, row: PeriodRow) -> bool:
-        """Tell whether nothing is held."""
+        """Return whether the buffer is empty and `urgent` keeps no state."""
         return not row.count and not self._memory.used
 
     def forgettable(self, row: PeriodRow) -> bool:
-        """Tell whether nothing is held."""
+        """Return whether the buffer is empty."""
         return not row.count
 
     def describe(self, row: PeriodRow, now_us: int) -> str:
-        """Say when the period ends."""
+        """Describe how many readings are buffered, and when they will be flushed."""
         return f"{row.count} readings are held, for {seconds_text(row.due_us - now_us)} more"
 
     def size(self, row: PeriodRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the buffer, in bytes."""
         return ROW_SIZE + row.bytes + 150 * len(row.places) + self._memory.size(row.memory)

@@ -1,4 +1,4 @@
-"""Nodes of an expression -> the shortest text that is read back as the same nodes."""
+"""Formats a rule expression as canonical text, which parses back to the same nodes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from cluster.language.printer import text_of as filter_text_of
 from cluster.language.tree import Not
 
 _JOIN, _COMPARE, _ADD, _MULTIPLY, _FACTOR = range(5)
-"""How tightly a node binds."""
+"""Precedence levels, lowest first."""
 
 
 def expression_text(node: Node) -> str:
@@ -38,7 +38,7 @@ def expression_text(node: Node) -> str:
 
 
 def _text(node: Node) -> tuple[str, int]:
-    """Return the text, and how tightly it binds."""
+    """Return the node's text and its precedence level."""
     if isinstance(node, Constant):
         return literal_text(node.value), _FACTOR
     if isinstance(node, ContextName):
@@ -91,11 +91,11 @@ def _function(node: Absolute | Distance | LastValue | LastTold | Aggregate | How
 
 
 def _inside(node: Node, level: int) -> str:
-    """Return the text as an operand of what binds as tightly as `level`."""
+    """Format an operand, in parentheses if its precedence is below `level`."""
     text, own = _text(node)
     return text if own >= level else f"({text})"
 
 
 def _tail(node: Tested, *, negated: bool) -> str:
-    """Return what stands behind the value that is tested."""
+    """Format a test without its operand, such as ` in (1, 2)`."""
     return filter_text_of(Not(node.predicate) if negated else node.predicate).removeprefix(TESTED)

@@ -1,4 +1,4 @@
-"""What a subscription remembers, as one value: `Query`. Its text stands behind the filter and the word `then`.
+"""`Query`, the parsed form of a rule. In a subscription's text, the rule follows the filter and the word `then`.
 
     rule   = "when" condition | "silent" time | "top" number "by" value ("asc" | "desc") | "at_most" number
            | "every" time | "only" condition | "show" aggregate ["as" name] { "," aggregate ["as" name] }
@@ -6,9 +6,9 @@
            | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
            | "distinct" name | "latest" name | "urgent" condition | "every" time | "ordered" | "at" name ["late" time]
            | "shared"
-    time   = number [ "ms" | "s" | "m" | "h" | "d" ]          without a unit in seconds
+    time   = number [ "ms" | "s" | "m" | "h" | "d" ]          the default unit is seconds
 
-`keywords.py` makes the same from Python keywords.
+`query_parser.py` builds a Query from text, and `keywords.py` from Python keyword arguments.
 """
 
 from __future__ import annotations
@@ -36,34 +36,34 @@ OPTIONS = {
     "only": ("per",),
     "show": ("within", "every", "per"),
 }
-"""By rule, the options that it takes, in the order of the canonical text."""
+"""The options of each rule, in the order in which canonical text lists them."""
 COMMON_OPTIONS = ("ordered", "at", "late", "shared")
-"""The options that every rule takes besides."""
+"""The options that every rule accepts."""
 NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
-"""By rule, the options without which it has no meaning, or a surprising one."""
+"""The mandatory options of each rule."""
 TOP_MOST = 1000
 AT_MOST_MOST = 1_000_000
 EXPECTED_MOST = 10_000
 SHOWN_MOST = 16
 PANES_MOST = 10_000
-"""Periods of `every` in one `within`, at most."""
+"""Maximum ratio of `within` to `every` in a `show` rule."""
 
 
 class Shown(msgspec.Struct, frozen=True):
-    """One value of `show`."""
+    """One output of a `show` rule: an aggregate and its attribute name in the report."""
 
     aggregate: Aggregate
     name: str
 
 
 class ExpectedKeys(msgspec.Struct, frozen=True):
-    """Keys that are missed from the start, though nothing was ever heard of them."""
+    """An `expect` list: keys that are reported as silent even if they have never sent a reading."""
 
     values: tuple[Scalar, ...]
 
 
 class ExpectedBox(msgspec.Struct, frozen=True):
-    """All cells that this box touches are expected."""
+    """An `expect box(...)` clause: every grid cell that intersects the box is an expected key."""
 
     south: float
     west: float
@@ -72,12 +72,13 @@ class ExpectedBox(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
-    """One rule with its options; times are in microseconds. Made by `parse_query` or `query_of`, which check it.
+    """A parsed rule with its options. Durations are in microseconds.
 
-    rule: one of RULES; the field of that name holds what the rule is about.
+    Create one with `parse_query` or `query_of`, which validate it.
     """
 
     rule: str
+    """The rule type, one of RULES. The field with that name holds the rule's main argument."""
     when: ConditionNode | None = None
     until: ConditionNode | None = None
     lasting: int | None = None
@@ -103,7 +104,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def text(self) -> str:
-        """The canonical text, as it stands behind `then`."""
+        """The rule's canonical text, without the leading `then`."""
         words = [_option_text(self, name) for name in (self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS)]
         return " ".join(filter(None, words))
 
@@ -111,7 +112,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
         return self.text
 
     def expected_keys(self) -> list[Key]:
-        """Return the keys of `expect`."""
+        """Return the encoded keys that the `expect` option lists or covers."""
         if isinstance(self.expect, ExpectedKeys):
             return [key_of_values((value,)) for value in self.expect.values]
         if isinstance(self.expect, ExpectedBox):
@@ -125,7 +126,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def checked(query: Query) -> Query:
-    """Return the query if its options go together; raises FilterError."""
+    """Validate the combination of options and return the query. Raises FilterError."""
     rule = query.rule
     allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending")
     for name in query.__struct_fields__[1:]:
@@ -181,7 +182,7 @@ def _check_shown(query: Query) -> None:
 
 
 def shown_name(aggregate: Aggregate) -> str:
-    """Return the name that a value of `show` has without `as`: `no2_mean`, `count`."""
+    """Return the default attribute name of a `show` aggregate that has no `as`, such as `no2_mean` or `count`."""
     if aggregate.operand is None:
         return aggregate.function
     if not isinstance(aggregate.operand, PresentValue):
@@ -191,7 +192,7 @@ def shown_name(aggregate: Aggregate) -> str:
 
 
 def _option_text(query: Query, name: str) -> str:
-    """Return an option as it stands in the text; nothing where it is not given."""
+    """Format one option as canonical text, or return "" if it is not set."""
     value = getattr(query, name)
     if value is None or value is False:
         return ""

@@ -1,4 +1,4 @@
-"""Text behind `then` -> `Query`, with the position of whatever is wrong."""
+"""Parses the text of a rule, the part of a subscription after `then`, into a `Query`."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ NAMES = ("distinct", "latest", "at")
 
 
 def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
-    """Return the query of a text such as `top 10 by no2 desc within 1h`.
+    """Parse a rule such as `top 10 by no2 desc within 1h`.
 
-    Raises: FilterError with the position (index in characters) and the limit passed.
+    Raises:
+        FilterError: The rule is invalid. The error has the character offset and any exceeded limit.
     """
     parser = ExpressionParser(text, limits)
     rule = next((word for word in RULES if parser.accept_word(word)), None)
@@ -61,7 +62,7 @@ def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
 
 
 def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) -> None:
-    """Read what stands behind the word `name` into the fields of a Query."""
+    """Parse the arguments of the rule or option `name`, and store them in `fields`, the arguments for Query."""
     if name in CONDITIONS:
         fields[name] = parser.condition()
     elif name in TIMES:

@@ -1,4 +1,4 @@
-"""`at_most`, `within`: gives the first n readings of each key in each period. Periods are counted from 1970, UTC."""
+"""The `at_most` rule: passes the first N readings per key in each period. Periods are aligned to the Unix epoch."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from cluster.language.context import Context
 
 
 class QuotaRow(FoldRow, array_like=True, tag=14):
-    """given: how many readings, in the period that ends at `due_us`."""
+    """The per-key state of an `at_most` rule. `given` counts the readings passed in the period ending at `due_us`."""
 
     given: int = 0
 
 
 class QuotaRule(Rule):
-    """Tells "reading"."""
+    """Rate-limits each key: emits a "reading" result until the period's quota is used up."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.at_most is not None
@@ -25,11 +25,11 @@ class QuotaRule(Rule):
         self._at_most, self._within_us = query.at_most, query.within
 
     def new(self, at_us: int) -> QuotaRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return QuotaRow(time_us=at_us)
 
     def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Emit the reading if the key has quota left in this period."""
         if row.due_us == NEVER:
             row.given, row.due_us = 0, (at_us // self._within_us + 1) * self._within_us
         if row.given == self._at_most:
@@ -38,20 +38,20 @@ class QuotaRule(Rule):
         return [Told("reading", at_us, arrival)]
 
     def fire(self, row: QuotaRow, at_us: int) -> list[Told]:
-        """End the period."""
+        """Reset the key's count at the end of the period."""
         row.given, row.due_us = 0, NEVER
         return []
 
     def is_empty(self, row: QuotaRow) -> bool:
-        """Tell whether nothing was given in the present period."""
+        """Return whether no reading was passed in the current period."""
         return not row.given
 
     def describe(self, row: QuotaRow, now_us: int) -> str:
-        """Say what was given, and when the period ends."""
+        """Describe how much of the quota is used, and when it resets."""
         return (
             f"{row.given} of {self._at_most} were given; the next period begins in {seconds_text(row.due_us - now_us)}"
         )
 
     def size(self, row: QuotaRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE

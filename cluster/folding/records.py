@@ -1,14 +1,14 @@
-"""A fold as records for the disk, so that a reading changes few bytes there.
+"""Persists a rule's state as incremental records, so that a reading causes only a small write.
 
-A record is (key, part, bytes). The first byte of its key says what it holds:
+A record is (key, part, bytes). The first byte of the key is the record type:
 
-    HEAD      the rule, its clock and how much it has told
-    ROW       part 0: the row of one key. Parts 1, 2, ...: the steps that the row has taken since
-    WAITING   a reading of an `ordered` rule that the clock has not reached
+    HEAD      the rule's text, clock and result count
+    ROW       part 0 is a snapshot of one key's state; parts 1, 2, ... log the inputs applied since
+    WAITING   a reading in the reorder buffer of an `ordered` rule
 
-A small row is written whole whenever it changes. A large one, such as a window of 10,000 values, would cost its whole
-size for each reading. So only its steps are written (a reading, or a timer), and they are taken again when it is read.
-It is written whole again when its steps are as large as the row, so the disk holds at most twice the state.
+A small row is rewritten on every change. For a large row, such as a window of 10,000 values, only the inputs (*steps*:
+readings and timers) are appended, and are replayed on load. A new snapshot is written when the log is as large as the
+row, so the records take at most twice the size of the state.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from cluster.folding.rows import Arrival
 
 HEAD, ROW, WAITING = b"h", b"r", b"w"
 SMALL_ROW_BYTES = 512
-"""A row up to this size is always written whole."""
+"""A key's state up to this size is always rewritten as a whole, without a log of inputs."""
 STEPS_MOST = 1000
-"""Steps behind one row; it bounds the time for reading the row."""
+"""Maximum number of inputs logged after a row's snapshot. This bounds the replay time."""
 
 FoldRecord = tuple[bytes, int, bytes]
 
@@ -39,7 +39,7 @@ _waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
 
 @dataclass(slots=True)
 class _LargeRow:
-    """How many more bytes and steps may follow a row on disk. part: the last one that was written."""
+    """The log capacity left before a large row needs a new snapshot, and the last part number written."""
 
     bytes_left: int
     steps_left: int = STEPS_MOST
@@ -47,7 +47,7 @@ class _LargeRow:
 
 
 class FoldRecorder:
-    """Turns the changes of one fold into records. At first everything counts as changed."""
+    """Converts the changes to a rule's state into storage records. Initially the whole state counts as changed."""
 
     def __init__(self, fold: Fold) -> None:
         self._fold = fold
@@ -56,9 +56,10 @@ class FoldRecorder:
         self._head = b""
 
     def read(self, records: Iterable[FoldRecord]) -> None:
-        """Put the fold into the state that these records hold; they are sorted by key and part.
+        """Restore the rule's state from records that are sorted by key and part.
 
-        Raises: ValueError where they are of another rule, damaged, or in a format that this release does not know.
+        Raises:
+            ValueError: The records are corrupt, belong to a different rule, or have an unknown format.
         """
         state = None
         steps: dict[Key, list[RowStep]] = {}
@@ -79,14 +80,14 @@ class FoldRecorder:
         self._fold.resume(state, steps)
         self._changes.rows.clear()
         self._large = {name: _LargeRow(0, part=1) for name in steps}
-        self.drop_steps()  # they were taken under the limit in the former head
+        self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
 
     def drop_steps(self) -> None:
-        """Have rows with steps written whole, as something else that their steps depend on has changed."""
+        """Force new snapshots of all large rows, because a setting that replaying their logs depends on has changed."""
         self._changes.rows.update(dict.fromkeys(self._large))
 
     def take(self) -> tuple[list[bytes], list[FoldRecord]]:
-        """Return what has changed since the last call: keys whose records are removed first, and records to write."""
+        """Return the changes since the last call: the keys whose records to delete first, and the records to write."""
         removed: list[bytes] = []
         records: list[FoldRecord] = []
         head = _encode(self._fold.head())

@@ -1,8 +1,8 @@
-"""`show`: gives aggregates in place of readings, once in each period (`every`), or at each reading.
+"""The `show` rule: emits aggregates instead of readings, once per period (`every`) or on each reading.
 
-Periods are counted from 1970, UTC, as Spark's windows are. Each period keeps one tally of each aggregate, its *pane*; a
-report joins those of `within`. It holds the readings of [end - within, end), by their own time; one that comes after
-its report counts in the period that is open. A report is made where there is anything to report.
+Periods are aligned to the Unix epoch, like Spark's windows. Each period has a *pane* of partial aggregates, and a
+report merges the panes of [end - within, end). Readings are assigned by their timestamp; a reading whose period was
+already reported counts in the oldest open period. Empty windows are not reported.
 """
 
 from __future__ import annotations
@@ -20,14 +20,16 @@ from cluster.language.context import Context
 
 
 class ReportRow(FoldRow, array_like=True, tag=17):
-    """panes: by period, counted from 1970, a tally of each aggregate. reported: periods before this one are over."""
+    """The per-key state of a periodic `show` rule. Periods are numbered from the Unix epoch."""
 
     panes: dict[int, list[Tally]] = msgspec.field(default_factory=dict)
+    """The partial aggregates of each period."""
     reported: int = 0
+    """The first period that has not been reported yet."""
 
 
 class ReportRule(Rule):
-    """Tells "report" at the end of each period."""
+    """Emits a "report" with the window's aggregates at the end of each period."""
 
     by_clock = True
 
@@ -48,11 +50,11 @@ class ReportRule(Rule):
         ]
 
     def new(self, at_us: int) -> ReportRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return ReportRow(time_us=at_us, reported=0)
 
     def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading into its period."""
+        """Add a reading to the partial aggregates of its period."""
         period = max(at_us // self._every_us, row.reported)
         pane = row.panes.get(period)
         if pane is None:
@@ -67,14 +69,14 @@ class ReportRule(Rule):
         return []
 
     def fire(self, row: ReportRow, at_us: int) -> list[Told]:
-        """End a period, and report what is in the window."""
+        """Close a period, and emit the aggregates of the window that ends with it."""
         end = at_us // self._every_us
         row.reported = end
         begin = end - self._panes
         joined = [Tally() for _ in self._shown]
         for period in sorted(row.panes):
             if period < begin + 1:
-                # This was its last report.
+                # No later window includes this pane.
                 pane = row.panes.pop(period)
                 if period < begin:
                     continue
@@ -89,26 +91,26 @@ class ReportRule(Rule):
         return [Told("report", at_us, values=values)]
 
     def is_empty(self, row: ReportRow) -> bool:
-        """Tell whether there is nothing to report."""
+        """Return whether the key has no readings left to report."""
         return not row.panes
 
     def describe(self, row: ReportRow, now_us: int) -> str:
-        """Say when the next report comes."""
+        """Describe when the next report is due."""
         return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
 
     def size(self, row: ReportRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + 250 * len(row.panes) * len(self._shown)
 
 
 class RunningReportRow(FoldRow, array_like=True, tag=18):
-    """The aggregates so far."""
+    """The per-key state of a `show` rule without `every`: its running aggregates."""
 
     memory: list[Kept] = msgspec.field(default_factory=list)
 
 
 class RunningReportRule(Rule):
-    """Tells "report" at each reading, with that in it."""
+    """Emits a "report" with the updated aggregates after each reading."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
@@ -117,23 +119,23 @@ class RunningReportRule(Rule):
         self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
 
     def new(self, at_us: int) -> RunningReportRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return RunningReportRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Add a reading to the key's aggregates, and emit them."""
         self._memory.expire(row.memory, at_us)
         self._memory.add(row.memory, attributes, at_us)
         return [Told("report", at_us, values={name: value(attributes, row.memory) for name, value in self._shown})]
 
     def is_empty(self, row: RunningReportRow) -> bool:
-        """Return False: the row has counted at least one reading."""
+        """Return False, because the aggregates include at least one reading."""
         return False
 
     def describe(self, row: RunningReportRow, now_us: int) -> str:
-        """Say that each reading is told."""
+        """Explain that every reading triggers a report."""
         return "each reading is told with what there is so far"
 
     def size(self, row: RunningReportRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self._memory.size(row.memory)

@@ -1,7 +1,7 @@
-"""What a fold is given, what it keeps for each key, and what it tells.
+"""The types that all rules share: input readings, results, per-key state (*rows*), limits, and the `Rule` interface.
 
-A row is data that msgpack writes as it is. Its first element says which rule it belongs to, and in which format: a
-change of what a row holds gets a new number. Timers are fields of the row, nothing else.
+Rows are serialised directly as msgpack arrays. The tag in the first element identifies the rule and the format, so a
+change to a row's fields needs a new tag. Timers are plain fields of the row.
 """
 
 from __future__ import annotations
@@ -16,86 +16,82 @@ from cluster.folding.windows import NEVER
 
 
 class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A publication that has come; publisher, instance and sequence name it. time_us: since 1970, when it was taken
-    in."""
+    """A publication as input to a rule, identified by (publisher, instance, sequence)."""
 
     publisher: str
     instance: int
     sequence: int
     time_us: int
+    """The time at which the cluster accepted the publication, since the Unix epoch."""
     payload: bytes
 
 
 class Told(msgspec.Struct, gc=False):
-    """Something that a fold tells its subscriber.
-
-    what:     entered, left, silent, back, reading, urgent, report or full.
-    at_us:    when it became true. since_us: since when what has begun, or ended, was so; else 0.
-    arrival:  the reading that it is about; None of a key of which nothing came, and for a report.
-    key:      whom it is about; None where the rule keeps no keys.
-    number:   1, 2, 3 ... of this fold.
-    rank:     its place in a `top`, from 1; else 0. values: what a report says.
-    late:     the reading came after the fold's clock had passed its time.
-    """
+    """A result that a rule emits to its subscriber."""
 
     what: str
+    """The result type: entered, left, silent, back, reading, urgent, report or full."""
     at_us: int
+    """The time at which the result became true."""
     arrival: Arrival | None = None
+    """The reading that the result refers to; None for a report, and for a key that never sent a reading."""
     key: Key | None = None
+    """The key that the result refers to; None if the rule does not group by key."""
     number: int = 0
+    """The result's sequence number within the rule, from 1."""
     since_us: int = 0
+    """When the reported change began, such as the condition's start or the last reading before silence; else 0."""
     rank: int = 0
+    """The reading's rank in a `top` rule, from 1; else 0."""
     values: dict[str, Any] | None = None
+    """The aggregates of a report."""
     late: bool = False
+    """Whether the reading arrived after the rule's clock had passed its timestamp."""
 
 
 class FoldRow(msgspec.Struct, array_like=True):
-    """What all rows have.
-
-    time_us: what came or was due last; time never goes back in a row. due_us: when the clock has something to do.
-    size:    about how many bytes it takes.
-    """
+    """The base class of a rule's per-key state."""
 
     time_us: int = 0
+    """The time of the key's latest reading or timer. It never decreases."""
     due_us: int = NEVER
+    """The time of the key's next timer."""
     size: int = 0
+    """Estimated memory use, in bytes."""
 
 
 ROW_SIZE = 200
 ARRIVAL_SIZE = 160
-"""About how many bytes a row, and a reading besides its payload, take in memory."""
+"""Estimated memory overhead in bytes of a key's state, and of a stored reading without its payload."""
 
 
 def size_of(arrival: Arrival | None) -> int:
-    """Return about how many bytes a reading takes in memory."""
+    """Estimate the memory used by a stored reading, in bytes."""
     return 0 if arrival is None else ARRIVAL_SIZE + len(arrival.payload)
 
 
 class FoldLimits(msgspec.Struct, frozen=True):
-    """How much one fold may keep.
-
-    keys: rows. parts: candidates of a `top`, values of a window, readings held by `every`. forget_us: a key of which
-    nothing came for so long is forgotten, unless its condition holds or it is expected.
-    """
+    """Limits on the state of one rule."""
 
     keys: int = 10_000
     parts: int = 10_000
+    """Maximum number of `top` candidates, values in a window, or buffered readings."""
     forget_us: int = 7 * 86_400 * 1_000_000
+    """A key that is idle for this long is evicted, unless its condition is active or it is listed in `expect`."""
 
 
 class FoldBudget:
-    """What several folds may keep together, of one client or one connection point.
+    """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
-    keys, size: how many rows there are, and about how many bytes they take.
+    Usage is also charged to the parent budget `wider`, if there is one.
     """
 
     def __init__(self, keys_most: int, size_most: int, wider: FoldBudget | None = None) -> None:
-        """wider: a budget that this one is a part of."""
         self.keys = self.size = 0
         self._keys_most, self._size_most, self._wider = keys_most, size_most, wider
 
     def add(self, keys: int, size: int) -> None:
-        """Note rows that were added or, below 0, removed, and what they take."""
+        """Charge keys and bytes to this budget and its parent. Negative amounts release them."""
         self.keys += keys
         self.size += size
         if self._wider is not None:
@@ -103,81 +99,79 @@ class FoldBudget:
 
     @property
     def has_room(self) -> bool:
-        """Whether one more key may be taken."""
+        """Whether this budget and its parent allow another key."""
         if self.keys >= self._keys_most or self.size >= self._size_most:
             return False
         return self._wider is None or self._wider.has_room
 
 
 def seconds_text(microseconds: int) -> str:
-    """Return a time for people, in seconds."""
+    """Format a duration in seconds for display. Negative durations are shown as 0."""
     return f"{max(microseconds, 0) / 1_000_000:,.1f} s"
 
 
 def overflow(what: str, most: int) -> RefusedError:
-    """Return the error for a fold whose answer would be wrong from here on."""
+    """Return the error that ends a rule whose state exceeds a limit, because its later results would be wrong."""
     return RefusedError(
         f"more than {most} {what}: make the time shorter, or the filter narrower", code="fold", limit=most
     )
 
 
 class Rule:
-    """One of the seven rules: what a row of it does with what comes and with what is due.
-
-    by_clock: only the fold's clock makes something due, not a reading's own time; and readings keep theirs.
-    pause:    begin and end of the last time in which no reading could come.
-    """
+    """The interface of a rule type: how a key's state (`row`) reacts to readings and timers."""
 
     by_clock = False
+    """If true, only the rule's clock fires timers, and out-of-order readings keep their own timestamps."""
     pause = (0, 0)
+    """Start and end of the most recent outage, during which no reading could arrive."""
 
     def set_pause(self, pause: tuple[int, int]) -> None:
-        """Note the last time in which no reading could come."""
+        """Record the most recent outage, during which no reading could arrive."""
         self.pause = pause
 
     def deadline(self, at_us: int, length_us: int) -> int:
-        """Return when a wait that begins at this time is over; the pause does not count."""
+        """Return the expiry time of a timer that starts at `at_us`, not counting time spent in the outage."""
         begin_us, end_us = self.pause
         if at_us >= end_us or not length_us:
             return at_us + length_us
         return at_us + length_us + end_us - max(at_us, begin_us)
 
     def postpone(self, row: Any, by_us: int) -> bool:
-        """Move the row's deadlines for silence, `lasting` and `ended_for`; tell whether it has any."""
+        """Postpone the key's `silent`, `lasting` and `ended_for` deadlines, and return whether it had any."""
         return False
 
     def new(self, at_us: int) -> Any:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         raise NotImplementedError
 
     def expect(self, row: Any) -> None:
-        """Note that the row's key is expected, though nothing was heard of it."""
+        """Mark the key as listed in `expect`, so that it is watched before its first reading."""
         raise NotImplementedError
 
     def take(self, row: Any, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading. What was due by then has been done."""
+        """Update the key's state with a reading, and return the results. Earlier timers have already fired."""
         raise NotImplementedError
 
     def fire(self, row: Any, at_us: int) -> list[Told]:
-        """Do what is due at this moment, which is `row.due_us`, and set the next one."""
+        """Handle the key's timer, which is due at `at_us`. Set the next `row.due_us`, and return the results."""
         raise NotImplementedError
 
     def is_empty(self, row: Any) -> bool:
-        """Tell whether a new row would do as well."""
+        """Return whether the key's state equals the initial state, so that its row can be deleted."""
         raise NotImplementedError
 
     def forgettable(self, row: Any) -> bool:
-        """Tell whether the row may be removed when nothing has come for long."""
+        """Return whether the key may be evicted after a long idle time."""
         return True
 
     def size(self, row: Any) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         raise NotImplementedError
 
     def describe(self, row: Any, now_us: int) -> str:
-        """Say how the row stands, for somebody who asks why nothing was told."""
+        """Describe the key's state for a user who asks why a reading produced no result."""
         raise NotImplementedError
 
     def current(self, row: Any) -> list[Told]:
-        """Return what holds now, as it was told."""
+        """Return results that restate the key's current state, such as an active alarm."""
         return []

@@ -1,4 +1,4 @@
-"""`silent`, `expect`: tells when nothing came of a key for so long, and when something comes again."""
+"""The `silent` rule (with `expect`): detects when a key stops sending readings, and when it resumes."""
 
 from __future__ import annotations
 
@@ -12,102 +12,103 @@ from cluster.language.context import Context
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
-    """heard_us: when something came last, or the key was first expected. newest: what that was."""
+    """The per-key state of a `silent` rule."""
 
     heard_us: int = 0
+    """The time of the key's latest reading or, before the first one, the time when watching started."""
     is_silent: bool = False
     is_expected: bool = False
     newest: Arrival | None = None
 
 
 class SilenceRule(Rule):
-    """Tells "silent" and "back"."""
+    """Emits "silent" when a key has sent no reading for the timeout, and "back" on its next reading."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.silent is not None
         self._silent_us = query.silent
 
     def new(self, at_us: int) -> SilenceRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key, with its silence timer running."""
         return SilenceRow(time_us=at_us, heard_us=at_us, due_us=at_us + self._silent_us)
 
     def expect(self, row: SilenceRow) -> None:
-        """Note that the row's key is expected, though nothing was heard of it."""
+        """Mark the key as listed in `expect`, so that it is never evicted."""
         row.is_expected = True
 
     def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Restart the key's silence timer, and emit "back" if the key was silent."""
         told = [Told("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
         row.heard_us, row.is_silent, row.newest = at_us, False, arrival
         row.due_us = self.deadline(at_us, self._silent_us)
         return told
 
     def fire(self, row: SilenceRow, at_us: int) -> list[Told]:
-        """Tell that nothing has come."""
+        """Mark the key as silent, and emit "silent"."""
         row.is_silent, row.due_us = True, NEVER
         return [Told("silent", at_us, row.newest, since_us=row.heard_us)]
 
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
-        """Move the moment at which the key counts as silent."""
+        """Postpone the key's silence timer, unless it has already fired."""
         if row.is_silent:
             return False
         row.due_us += by_us
         return True
 
     def is_empty(self, row: SilenceRow) -> bool:
-        """Return False: the row is needed to notice that nothing comes."""
+        """Return False, because the key's state is needed to detect silence."""
         return False
 
     def forgettable(self, row: SilenceRow) -> bool:
-        """Tell whether the key does not stand in `expect`."""
+        """Return whether the key may be evicted, which is the case unless `expect` lists it."""
         return not row.is_expected
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
-        """Say when something came last."""
+        """Describe how long ago the key's latest reading arrived."""
         return f"something came {seconds_text(now_us - row.heard_us)} ago"
 
     def size(self, row: SilenceRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest)
 
     def current(self, row: SilenceRow) -> list[Told]:
-        """Return "silent" where nothing comes."""
+        """Return a "silent" result if the key is currently silent."""
         return [Told("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
 
 
 class WatchedRow(FoldRow, array_like=True, tag=12, kw_only=True):
-    """The row of a condition and that of its `silent`, for one key."""
+    """The per-key state of a `when` rule that has the `silent` option."""
 
     condition: ConditionRow
     silence: SilenceRow
 
 
 class WatchedConditionRule(Rule):
-    """`when` and `silent` together: a condition, and whether anything comes at all. Neither changes the other."""
+    """Runs a `when` rule and a `silent` rule on the same keys, independently of each other."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         self.condition = ConditionRule(query, limits, context)
         self.silence = SilenceRule(query, limits, context)
 
     def new(self, at_us: int) -> WatchedRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         row = WatchedRow(time_us=at_us, condition=self.condition.new(at_us), silence=self.silence.new(at_us))
         row.due_us = row.silence.due_us
         return row
 
     def expect(self, row: WatchedRow) -> None:
-        """Note that the row's key is expected, though nothing was heard of it."""
+        """Mark the key as listed in `expect`, so that it is never evicted."""
         row.silence.is_expected = True
 
     def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading."""
+        """Pass a reading to the silence detector, then to the condition."""
         told = self.silence.take(row.silence, arrival, attributes, at_us)
         told += self.condition.take(row.condition, arrival, attributes, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return told
 
     def fire(self, row: WatchedRow, at_us: int) -> list[Told]:
-        """Do what is due for either."""
+        """Fire the condition's timer and the silence timer, whichever are due."""
         told: list[Told] = []
         if row.condition.due_us <= at_us:
             told += self.condition.fire(row.condition, at_us)
@@ -117,32 +118,32 @@ class WatchedConditionRule(Rule):
         return told
 
     def set_pause(self, pause: tuple[int, int]) -> None:
-        """Note the pause for both."""
+        """Record the most recent outage in both the condition and the silence detector."""
         self.pause = self.condition.pause = self.silence.pause = pause
 
     def postpone(self, row: WatchedRow, by_us: int) -> bool:
-        """Move the deadlines of both."""
+        """Postpone the deadlines of both the condition and the silence detector."""
         moved = self.condition.postpone(row.condition, by_us) | self.silence.postpone(row.silence, by_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return moved
 
     def is_empty(self, row: WatchedRow) -> bool:
-        """Return False: the row is needed to notice that nothing comes."""
+        """Return False, because the key's state is needed to detect silence."""
         return False
 
     def forgettable(self, row: WatchedRow) -> bool:
-        """Tell whether neither needs the row."""
+        """Return whether the key may be evicted: its condition is off and `expect` does not list it."""
         return self.condition.forgettable(row.condition) and self.silence.forgettable(row.silence)
 
     def describe(self, row: WatchedRow, now_us: int) -> str:
-        """Say how both stand."""
+        """Describe the key's condition and the time since its latest reading."""
         condition, silence = self.condition, self.silence
         return f"{condition.describe(row.condition, now_us)}; {silence.describe(row.silence, now_us)}"
 
     def size(self, row: WatchedRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self.condition.size(row.condition) + ROW_SIZE
 
     def current(self, row: WatchedRow) -> list[Told]:
-        """Return what holds now."""
+        """Return "entered" if the key's condition is active, and "silent" if the key is silent."""
         return self.condition.current(row.condition) + self.silence.current(row.silence)

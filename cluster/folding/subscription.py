@@ -1,4 +1,4 @@
-"""A subscription as people write it: a filter, and perhaps `then` and a rule."""
+"""Splits the text of a subscription into its filter and the optional rule after `then`."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from cluster.language.text import THEN, filter_and_rule
 
 
 def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, Query | None]:
-    """Return the filter as it is written, and the rule; None without one.
+    """Return a subscription's filter text and its parsed rule, or None if it has no rule.
 
-    In JSON form the rule is the text of the member `then`. Raises: FilterError with the position in the whole text; for
-    a filter without a rule only whoever reads the filter does.
+    In the JSON form, the rule is the string under the key `then`. A filter without a rule may be returned unvalidated.
+
+    Raises:
+        FilterError: The subscription is invalid. The position is an offset into the whole text.
     """
     if THEN not in text.lower():
-        return text, None  # most have none, and cost nothing here
+        return text, None  # fast path: most subscriptions have no rule
     if text.startswith("{"):
         return _read_json(text, limits)
     _, begin = filter_and_rule(text, limits)
@@ -33,12 +35,12 @@ def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple
 
 
 def may_be_shared(text: str) -> bool:
-    """Tell without parsing whether `is_shared` can be true. JSON may spell the word with escapes."""
+    """Return False if `is_shared` is certainly false, without parsing. JSON could hide the word `shared` in escapes."""
     return "shared" in text.lower() or text.startswith("{")
 
 
 def is_shared(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> bool:
-    """Tell whether a subscription has a rule with the option `shared`; False for a malformed one."""
+    """Return whether a subscription's rule has the option `shared`. A malformed subscription gives False."""
     if not may_be_shared(text):
         return False
     try:

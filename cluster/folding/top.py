@@ -1,11 +1,11 @@
-"""`top`, `by`, `within`, `distinct`: gives a reading when it becomes one of the first k of a window.
+"""The `top` rule (with `by`, `within` and `distinct`): emits a reading when it enters the top k of a sliding window.
 
-Each reading is given once: on arrival, or later, when better ones have left the window. Of equal ones the newer comes
-first. With `distinct` each value of an attribute has one place, by its best reading.
+A reading is emitted at most once: on arrival, or later when better readings expire. Ties go to the newer reading. With
+`distinct`, only the best reading for each value of an attribute is ranked.
 
-A row keeps only the readings that can still be among the first k. Newer readings leave the window later; so a reading
-is removed once k newer ones rank at least as high. With `distinct` these must have k different values, and one newer
-reading with the same value is enough. Of n readings in random order about k(1 + ln(n/k)) are kept.
+Only readings that can still reach the top k are stored. Newer readings expire later, so a reading is dropped once k
+newer ones rank at least as high. With `distinct`, those must have k different values, or one of them the same value.
+For n readings in random order, about k(1 + ln(n/k)) are stored.
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ from cluster.language.tree import INTEGER_LOWEST
 
 
 class Candidate(msgspec.Struct, array_like=True):
-    """A reading that can be among the first k.
-
-    score: lower comes first. name: the value of `distinct`. outranked: how many newer ones rank at least as high, where
-    each reading is a name of its own; else `outranked_by` has their names.
-    """
+    """A stored reading that can still reach the top k."""
 
     score: int | float
+    """The sort key. Lower scores rank higher."""
     time_us: int
     arrival: Arrival
     given: bool = False
     outranked: int = 0
+    """Without `distinct`: the number of newer readings that rank at least as high."""
     name: Key = b""
+    """The encoded value of the `distinct` attribute."""
     outranked_by: set[Key] = msgspec.field(default_factory=set)
+    """With `distinct`: the attribute values of the newer readings that rank at least as high."""
 
 
 _score = attrgetter("score")
 
 
 class TopRow(FoldRow, array_like=True, tag=13):
-    """candidates: the best first. bytes: what their readings take."""
+    """The per-key state of a `top` rule: the candidates, best first, and the estimated size of their readings."""
 
     candidates: list[Candidate] = msgspec.field(default_factory=list)
     bytes: int = 0
 
 
 class TopRule(Rule):
-    """Tells "reading", with its rank."""
+    """Emits a "reading" result, with its rank, when a reading enters the top k."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.top is not None
@@ -65,16 +65,17 @@ class TopRule(Rule):
         self._by = self._memory.compile(query.by)
 
     def new(self, at_us: int) -> TopRow:
-        """Return the row of a new key."""
+        """Return the initial state for a new key."""
         return TopRow(time_us=at_us)
 
     def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
-        """Take a reading; one without a number to rank it by, or without a name, does not compete."""
+        """Rank a reading. It is ignored if its score is not a number, or if it lacks the `distinct` attribute."""
         value = self._by(attributes, [])
         if type(value) is not int and type(value) is not float:
             return []
         score = self._sign * value
-        new = Candidate(score if score >= INTEGER_LOWEST else float(score), at_us, arrival)  # msgpack has no lower int
+        # msgpack cannot encode lower integers
+        new = Candidate(score if score >= INTEGER_LOWEST else float(score), at_us, arrival)
         if self._distinct is not None:
             named = attributes.get(self._distinct)
             if named is None:
@@ -98,7 +99,7 @@ class TopRule(Rule):
         return self._judge(row, at_us) if place < self._top or self._distinct is not None else []
 
     def _remains(self, one: Candidate, new: Candidate) -> bool:
-        """Note that a newer reading ranks at least as high; return whether `one` can still be among the first."""
+        """Record that `new` ranks at least as high as `one`, and return whether `one` can still reach the top k."""
         if self._distinct is None:
             one.outranked += 1
             return one.outranked < self._top
@@ -108,7 +109,7 @@ class TopRule(Rule):
         return len(one.outranked_by) < self._top
 
     def fire(self, row: TopRow, at_us: int) -> list[Told]:
-        """Remove what has left the window; who follows may be among the first now."""
+        """Drop expired candidates, and emit those that move up into the top k."""
         begin = at_us - self._within_us
         left = [one for one in row.candidates if one.time_us > begin]
         told: list[Told] = []
@@ -120,7 +121,7 @@ class TopRule(Rule):
         return told
 
     def _judge(self, row: TopRow, at_us: int) -> list[Told]:
-        """Give those of the first k that were not given yet."""
+        """Emit the top k candidates that have not been emitted yet."""
         told = []
         for rank, one in enumerate(self._first(row), 1):
             if not one.given:
@@ -142,17 +143,17 @@ class TopRule(Rule):
         return first
 
     def is_empty(self, row: TopRow) -> bool:
-        """Tell whether the window is empty."""
+        """Return whether the key has no candidates."""
         return not row.candidates
 
     def describe(self, row: TopRow, now_us: int) -> str:
-        """Say how many compete."""
+        """Explain that the reading is not in the top k, and how many candidates there are."""
         return f"it is not among the first {self._top}; {len(row.candidates)} readings can still be"
 
     def size(self, row: TopRow) -> int:
-        """Return about how many bytes the row takes."""
+        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + row.bytes + 150 * len(row.candidates)
 
     def current(self, row: TopRow) -> list[Told]:
-        """Return the first k, in order."""
+        """Return the current top k as results, best first."""
         return [Told("reading", row.time_us, one.arrival, rank=rank) for rank, one in enumerate(self._first(row), 1)]

@@ -1,10 +1,10 @@
-"""What a row keeps for the functions of its expressions: sums, means and extremes of the last while, newest values.
+"""Accumulators for the stateful functions of rule expressions: sliding windows, running totals and latest values.
 
-All of it is data that msgpack writes as it is; the first element of each says what it is.
+They are serialised directly as tagged msgpack arrays.
 
-A window is a queue of two stacks. Values come onto the newer stack; when the older one is empty, the newer one is
-turned over, and each value is combined with all that came after it. So the total of the window is one combination of
-two numbers, nothing is ever subtracted, and sums of floats don't drift.
+A sliding window is a two-stack queue. Values are pushed onto the newer stack. When the older stack is empty, the newer
+one is reversed into it, storing a running aggregate with each value. The window's aggregate then combines just two
+numbers. Nothing is ever subtracted, so floating-point sums do not drift.
 """
 
 from __future__ import annotations
@@ -15,29 +15,28 @@ from cluster.errors import RefusedError
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
 NEVER = 2**62
-"""A time that doesn't come, in microseconds."""
+"""A timestamp in microseconds that is never reached. It means that no timer is set."""
 
 Number = int | float
 
 
 class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
-    """The numbers of the last while, and their total: the sum, or the lowest or highest.
-
-    older_times, older: the older stack, oldest last; each value is combined with all newer ones of the stack.
-    newer_times, newer: the newer stack, newest last; newer_total: all of it combined, if there is any.
-    """
+    """A time-based sliding window of numbers that maintains their sum, minimum or maximum."""
 
     older_times: list[int] = msgspec.field(default_factory=list)
     older: list[Number] = msgspec.field(default_factory=list)
+    """The older stack, oldest last. Each entry is the aggregate of its value and all newer values in this stack."""
     newer_times: list[int] = msgspec.field(default_factory=list)
     newer: list[Number] = msgspec.field(default_factory=list)
+    """The newer stack of raw values, newest last."""
     newer_total: Number = 0
+    """The aggregate of the newer stack, if that is not empty."""
 
     def __len__(self) -> int:
         return len(self.older) + len(self.newer)
 
     def add(self, function: str, time_us: int, value: Number, most: int) -> None:
-        """Add a number that is not older than the others. Raises: RefusedError beyond `most` numbers."""
+        """Append a value. Timestamps must not decrease. Raises RefusedError if the window already has `most` values."""
         if len(self.older) + len(self.newer) >= most:
             raise RefusedError(
                 f"a window of more than {most} values: make its time shorter, or its filter narrower",
@@ -49,7 +48,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
         self.newer.append(value)
 
     def expire(self, function: str, before_us: int) -> None:
-        """Remove what came at or before this time."""
+        """Evict the values whose timestamp is at or before `before_us`."""
         while True:
             if not self.older:
                 if not self.newer or self.newer_times[0] > before_us:
@@ -71,20 +70,20 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
 
     @property
     def oldest_us(self) -> int:
-        """When the oldest came; NEVER if there is none."""
+        """The timestamp of the oldest value, or NEVER if the window is empty."""
         if self.older:
             return self.older_times[-1]
         return self.newer_times[0] if self.newer else NEVER
 
     def total(self, function: str) -> Number | None:
-        """Return the total; None of nothing."""
+        """Return the window's sum, minimum or maximum, or None if it is empty."""
         if not self.older:
             return self.newer_total if self.newer else None
         return combined(function, self.older[-1], self.newer_total) if self.newer else self.older[-1]
 
 
 class Tally(msgspec.Struct, array_like=True, tag=2):
-    """How many numbers there were since the row began, and their total."""
+    """The running count, sum, minimum and maximum of a series of numbers."""
 
     count: int = 0
     sum: Number = 0
@@ -92,7 +91,7 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
     highest: Number | None = None
 
     def add(self, value: Number) -> None:
-        """Add a number."""
+        """Update the count, sum, minimum and maximum with a value."""
         self.count += 1
         self.sum = combined("sum", self.sum, value)
         if self.lowest is None or value < self.lowest:
@@ -101,7 +100,7 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
             self.highest = value
 
     def join(self, other: Tally) -> None:
-        """Add the numbers of another tally."""
+        """Merge another tally into this one."""
         self.count += other.count
         self.sum = combined("sum", self.sum, other.sum)
         if other.lowest is not None and (self.lowest is None or other.lowest < self.lowest):
@@ -110,7 +109,7 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
             self.highest = other.highest
 
     def result(self, function: str) -> Number | None:
-        """Return the aggregate; None where nothing has no such thing."""
+        """Return the count, sum, mean, min or max. The last three are None for an empty tally."""
         if function == "count":
             return self.count
         if function == "sum":
@@ -121,20 +120,22 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
 
 
 class NewestValue(msgspec.Struct, array_like=True, tag=3):
-    """An attribute's newest value, and the one when something was last told; None for none."""
+    """The state of `last(x)` and `told(x)`: an attribute's latest value, and its value at the last emitted result."""
 
     newest: Scalar | None = None
     told: Scalar | None = None
 
 
 class Members(msgspec.Struct, array_like=True, tag=4):
-    """By sensor, whether its newest reading satisfies a condition, and how many do."""
+    """The state of `how_many`: whether each sensor's latest reading satisfies the condition, and how many do."""
 
     satisfied: dict[Scalar, bool] = msgspec.field(default_factory=dict)
     count: int = 0
 
     def set(self, name: Scalar, satisfied: bool | None, most: int) -> None:
-        """Note a reading; where the condition is unknown, it changes nothing but that the sensor is there."""
+        """Record a sensor's latest result. An unknown result (None) keeps the previous one, or False for a new
+        sensor.
+        """
         before = self.satisfied.get(name)
         if before is None and len(self.satisfied) >= most:
             raise RefusedError(f"how_many counts {most} at most", code="fold_window", limit=most)
@@ -148,7 +149,7 @@ Kept = SlidingWindow | Tally | NewestValue | Members
 
 
 def combined(function: str, one: Number, other: Number) -> Number:
-    """Return the sum, the lowest or the highest of two numbers; a sum beyond 64 bits becomes a float."""
+    """Return the sum, minimum or maximum of two numbers. An integer sum beyond 64 bits becomes a float."""
     if function == "min":
         return min(one, other)
     if function == "max":

@@ -1,37 +1,37 @@
-"""The filter language: text, JSON and Python spellings of one tree, its normal form, and its meaning. In reading order:
+"""The filter language: its text, JSON and Python forms, their common syntax tree, its normal form, and evaluation.
 
-    filter          a filter as the rest of Kittiwake sees it: a checked tree and its normal form
-    tree            the nodes, and the checks that all spellings share
-    limits          how large a filter may be
+    filter          the public `Filter` class: a validated tree and its normal form
+    tree            the syntax tree and its validating constructors
+    limits          size limits
 
-    lexer           text -> tokens
+    lexer           splits text into tokens
     parser          the grammar that filters and rules share
-    text            tokens -> tree
-    printer         tree -> text
-    json_form       tree <-> JSON
-    builder         F, the Python spelling
-    alike           strings that look the same and differ
+    text            parses filter text into a tree
+    printer         formats a tree as canonical text
+    json_form       converts between a tree and JSON
+    builder         `F`, which builds filters with Python operators
 
-    evaluate        tree and attributes -> true, false or unknown; the oracle for everything else
+    evaluate        the reference evaluator, with three-valued logic
     patterns        the string operators
-    geo             distance and boxes
-    explain         what each node of a tree comes to, and why
-    fitting         whether a filter can match readings with these names and types, and why not
+    geo             distances and bounding boxes
+    explain         explains why a filter does or does not match
+    alike           detects look-alike strings
+    fitting         checks a filter against observed attribute names and types
 
-    normal          the types of the normal form
-    normalise       tree -> normal form
-    leaves          one predicate -> where it is true, false and unknown
-    combine         several atoms on one attribute -> the fewest that say the same
-    holds           normal form and attributes -> yes or no
-    encoding        normal form <-> bytes
-    denormalise     normal form -> a tree, for people
+    normal          the types of the disjunctive normal form
+    normalise       converts a tree to normal form
+    leaves          the normal forms of single predicates
+    combine         simplifies the atoms on one attribute
+    holds           evaluates a normal form
+    encoding        serialises a normal form
+    denormalise     converts a normal form back to a tree, for display
 
-    context         `$names`: values that come from the client's context
-    slack           how much wider such a filter is filed at the matchers
+    context         context variables (`$name`)
+    slack           pads moving geo predicates in the matching index
 
-    queue_policy    what a subscription wants when its client is slow
+    queue_policy    parses a subscription's slow-consumer policy
 
-`README.md` in this folder tells what filters mean, with examples that the tests execute.
+See docs/reference/filters.md for the semantics.
 """
 
 from __future__ import annotations

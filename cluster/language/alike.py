@@ -1,4 +1,4 @@
-"""Strings that look the same to a reader and are different, as μ (U+03BC) and µ (U+00B5)."""
+"""Detects strings that look identical but have different code points, such as μ (U+03BC) and µ (U+00B5)."""
 
 from __future__ import annotations
 
@@ -8,17 +8,23 @@ _TWINS = str.maketrans(
     "АВЕКМНОРСТУХаеорсухіјѕΑΒΕΖΗΙΚΜΝΟΡΤΥΧοº‐‑‒–—−‘’‚“”„ıℓ",
     "ABEKMHOPCTYXaeopcyxijsABEZHIKMNOPTYXo°------'''\"\"\"il",
 )
-"""Letters of other alphabets, and signs, that fonts draw alike. What Unicode itself holds for the same is not here."""
+"""Maps Cyrillic and Greek letters and typographic punctuation to their look-alikes. NFKC normalisation covers the
+rest.
+"""
 
 
 def appearance(text: str) -> str:
-    """Return a string that is the same for texts that look alike: without invisible signs, spaces as one."""
+    """Return a key that is equal for look-alike strings: invisible characters are removed and whitespace is
+    collapsed.
+    """
     plain = unicodedata.normalize("NFKC", text.translate(_TWINS)).translate(_TWINS)
     return " ".join("".join(sign for sign in plain if unicodedata.category(sign) not in ("Cf", "Cc")).split())
 
 
 def difference(found: str, asked: str) -> str | None:
-    """Return what the code points differ in, where two different strings look alike; None where they do not."""
+    """Describe the differing code points of two look-alike strings. Return None if they are equal or visibly
+    different.
+    """
     if found == asked or appearance(found) != appearance(asked):
         return None
     start = 0

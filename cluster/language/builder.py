@@ -1,10 +1,10 @@
-"""The Python spelling: `(F.no2 > 40) & F.lat.between(40.38, 40.45)`.
+"""Builds filters with Python operators: `(F.no2 > 40) & F.lat.between(40.38, 40.45)`.
 
-`F.name` and `F["any name"]` stand for attributes; dots go on, `F.air.no2` is the attribute `air.no2`. A name that is
-also a method here (`F.near`, `F.sensor.like`) is reached by brackets: `F["near"]`, `F["sensor.like"]`.
-An operator on an attribute gives an expression; `&`, `|` and `~` join expressions, with parentheses around comparisons
-since Python binds `&` tighter than `>`. Python's own `and`, `or`, `not`, `in` and chained comparisons can't be
-overloaded; they ask an expression for its truth, which raises TypeError.
+`F.name` and `F["any name"]` refer to attributes, and `F.air.no2` is the attribute `air.no2`. Use brackets for a name
+that clashes with a method: `F["near"]`, `F["sensor.like"]`.
+
+Combine expressions with `&`, `|` and `~`. Put comparisons in parentheses, because Python binds `&` tighter than `>`.
+Python's `and`, `or`, `not`, `in` and chained comparisons cannot be overloaded, and raise TypeError.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cluster.language.tree import Tree
 
 
 class Expression:
-    """A filter under construction; immutable. Its limits are checked when it becomes a Filter."""
+    """An immutable filter expression built with `F`. Size limits are checked when it is converted to a Filter."""
 
     __slots__ = ("tree",)
 
@@ -39,7 +39,7 @@ class Expression:
         return Expression(tree.Not(self.tree))
 
     def is_not_true(self) -> Expression:
-        """Hold where this is false or unknown."""
+        """Match when this expression is false or unknown."""
         return Expression(tree.IsNotTrue(self.tree))
 
     def __bool__(self) -> NoReturn:
@@ -56,7 +56,7 @@ class Expression:
 
 
 class Attribute:
-    """An attribute of a publication, to be compared."""
+    """A reference to a publication attribute. Comparing it with a value returns an Expression."""
 
     __slots__ = ("_name",)
 
@@ -89,57 +89,57 @@ class Attribute:
     __hash__ = None  # type: ignore[assignment]  # equality gives an expression
 
     def between(self, low: float | str, high: float | str) -> Expression:
-        """Hold from low to high, both included."""
+        """Match values from `low` to `high`, inclusive."""
         return Expression(tree.between(self._name, low, high))
 
     def in_(self, values: Iterable[bool | int | float | str]) -> Expression:
-        """Hold for one of the values."""
+        """Match if the attribute equals one of the values."""
         if isinstance(values, str):
             raise TypeError("in_ takes a list of values; for a part of a string there is contains()")
         return Expression(tree.member_of(self._name, values))
 
     def not_in(self, values: Iterable[bool | int | float | str]) -> Expression:
-        """Hold for a value of the type of one of the values that equals none."""
+        """Match if the attribute equals none of the values but has the same type as at least one of them."""
         return ~self.in_(values)
 
     def starts_with(self, text: str) -> Expression:
-        """Hold for strings that start with the text."""
+        """Match strings that start with `text`."""
         return Expression(tree.string_match(self._name, "starts_with", text))
 
     def ends_with(self, text: str) -> Expression:
-        """Hold for strings that end with the text."""
+        """Match strings that end with `text`."""
         return Expression(tree.string_match(self._name, "ends_with", text))
 
     def contains(self, text: str) -> Expression:
-        """Hold for strings that contain the text."""
+        """Match strings that contain `text`."""
         return Expression(tree.string_match(self._name, "contains", text))
 
     def like(self, pattern: str) -> Expression:
-        """Hold for strings that match the pattern: % any run, _ one character, backslash before % _ and itself."""
+        """Match strings against an SQL LIKE pattern: `%` is any substring, `_` is one character, backslash escapes."""
         return Expression(tree.string_match(self._name, "like", pattern))
 
     def exists(self) -> Expression:
-        """Hold where the attribute is there, null included."""
+        """Match if the attribute is present, even if it is null."""
         return Expression(tree.kind_test(self._name, "exists"))
 
     def missing(self) -> Expression:
-        """Hold where the attribute isn't there."""
+        """Match if the attribute is absent."""
         return Expression(tree.kind_test(self._name, "missing"))
 
     def is_null(self) -> Expression:
-        """Hold where the attribute is there and null."""
+        """Match if the attribute is present and null."""
         return Expression(tree.kind_test(self._name, "null"))
 
     def is_number(self) -> Expression:
-        """Hold for int and float."""
+        """Match if the attribute is an int or a float."""
         return Expression(tree.kind_test(self._name, "number"))
 
     def is_string(self) -> Expression:
-        """Hold for strings."""
+        """Match if the attribute is a string."""
         return Expression(tree.kind_test(self._name, "string"))
 
     def is_bool(self) -> Expression:
-        """Hold for true and false."""
+        """Match if the attribute is a bool."""
         return Expression(tree.kind_test(self._name, "bool"))
 
     def __bool__(self) -> NoReturn:
@@ -153,7 +153,7 @@ class Attribute:
 
 
 class Attributes:
-    """The type of `F`: attributes by name, and the predicates on a place."""
+    """The type of the filter builder `F`. It provides attribute references and the geo predicates."""
 
     __slots__ = ()
 
@@ -174,7 +174,7 @@ class Attributes:
         north: float,
         east: float,
     ) -> Expression:
-        """Hold for places in the box, in degrees; west > east crosses the date line."""
+        """Match locations inside a bounding box given in degrees. If west > east, the box crosses the date line."""
         names = _name_of(latitude), _name_of(longitude)
         return Expression(tree.within(*names, south, west, north, east))
 
@@ -186,7 +186,7 @@ class Attributes:
         centre_longitude: float,
         metres: float,
     ) -> Expression:
-        """Hold for places at most `metres` from the centre along the great circle."""
+        """Match locations whose great-circle distance from the centre is at most `metres`."""
         names = _name_of(latitude), _name_of(longitude)
         return Expression(tree.near(*names, centre_latitude, centre_longitude, metres))
 

@@ -1,9 +1,9 @@
-"""Several atoms on one attribute -> the fewest atoms that say the same, or None when no value can satisfy them all.
+"""Simplifies a conjunction of atoms on one attribute, and detects contradictions.
 
-The value of an attribute is narrowed along each kind of it: the kinds still possible, one interval of numbers, one of
-strings, the values that must not be, the values of which it must be one. A list of allowed values swallows all the
-rest: each value is tried. What is found contradictory here is what is refused as never true; contradictions between
-patterns are found where they are plain (`starts_with "a"` with `starts_with "b"`), not in general.
+The atoms are reduced to a mask of possible types, one numeric interval, one string interval, a set of excluded values
+and a set of allowed values. If there are allowed values, each is tested against the other constraints, which are then
+dropped. A filter is rejected as never true only for contradictions found here. Between string patterns, only simple
+ones are found, such as `starts_with "a"` and `starts_with "b"`.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ _RANK = {bool: 0, int: 1, float: 1, str: 2}
 
 
 def combine(attribute: str, atoms: Atoms) -> Atoms | None:
-    """Return atoms equivalent to the conjunction of those given, all on the same attribute.
+    """Return a minimal equivalent of a conjunction of atoms on one attribute, or None if it is unsatisfiable.
 
-    At most one Kinds, Interval, StringInterval, plain Member and negated Member come back, in this order, then patterns
-    and then the Near whose latitude the attribute is. None: no value satisfies them all.
+    The result has at most one Kinds, Interval, StringInterval, OneOf and negated OneOf, in that order. Patterns follow,
+    and then the Near atoms that use this attribute as their latitude.
     """
     mask = ANY_KIND
     interval: Interval | None = None
@@ -70,7 +70,7 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
     if mask == 0 or _contradict(patterns):
         return None
     if allowed:
-        # By sets first, as comparing two long lists value by value takes the product of their lengths.
+        # Intersect sets first: comparing two long lists value by value would take quadratic time.
         common = set.intersection(*({_identity(value) for value in each.values} for each in allowed))
         common.difference_update(map(_identity, excluded))
         others = [atom for atom in atoms if isinstance(atom, Kinds | Interval | StringInterval | Pattern)]
@@ -111,7 +111,7 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
 
 
 def member(attribute: str, values: tuple[_Value, ...], *, negated: bool) -> OneOf:
-    """Return a Member with its values in order and without doubles."""
+    """Return a OneOf atom whose values are sorted and deduplicated."""
     return OneOf(attribute, _distinct(values), negated)
 
 
@@ -124,7 +124,7 @@ def _written(
     patterns: tuple[Pattern, ...],
     nears: tuple[Near, ...],
 ) -> Atoms:
-    """Return the narrowed value as atoms; each of them but Near implies its own kinds, so Kinds is the last resort."""
+    """Convert the merged constraints to atoms. A Kinds atom is added only if no other atom implies the type."""
     atoms: list[AnyAtom] = []
     if interval is not None:
         atoms.append(interval)
@@ -157,14 +157,14 @@ def _intersection(one: _AnyInterval, other: _AnyInterval) -> _AnyInterval:
 
 
 def _point(bounds: Interval | StringInterval) -> bool | None:
-    """Return True for an interval of one value, False for an empty one, None for any other."""
+    """Return True if the interval contains exactly one value, False if it is empty, and None otherwise."""
     if bounds.low == bounds.high:
         return not (bounds.low_open or bounds.high_open)
     return False if bounds.low > bounds.high else None  # type: ignore[operator]
 
 
 def _contradict(patterns: dict[Pattern, None]) -> bool:
-    """Tell whether two of the patterns plainly exclude each other."""
+    """Return whether two patterns obviously conflict: a pattern and its negation, or two prefixes or suffixes."""
     if len(patterns) < 2:
         return False
     for pattern in patterns:
@@ -179,7 +179,7 @@ def _contradict(patterns: dict[Pattern, None]) -> bool:
 
 
 def _distinct(values: object) -> tuple[_Value, ...]:
-    """Return the values sorted by kind and value, of equal ones the first; True and 1 are not equal here."""
+    """Sort values by type and value, and remove duplicates. True and 1 count as different."""
     seen: dict[tuple[int, _Value], _Value] = {}
     for value in values:  # type: ignore[attr-defined]
         seen.setdefault(_identity(value), value)
@@ -187,7 +187,7 @@ def _distinct(values: object) -> tuple[_Value, ...]:
 
 
 def _identity(value: _Value) -> tuple[int, _Value]:
-    """Return a key that orders values and tells True from 1, which are equal to Python."""
+    """Return a sort key that distinguishes True from 1, which Python considers equal."""
     return _RANK[type(value)], value
 
 

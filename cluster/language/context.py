@@ -1,8 +1,8 @@
-"""`$names`: values that a filter takes from its client's context, such as the client's place or a limit.
+"""Context variables (`$name`): per-client values in a filter, such as the client's location or a threshold.
 
-A *template* is a tree in which a `ContextName` may stand in place of a value. It can be walked and printed like any
-tree. To be evaluated or normalised it has to be *bound*: each name is replaced by its value. A predicate with a name
-that has no value is unknown, as it is with an absent attribute.
+A *template* is a filter tree in which a `ContextName` can replace a value. It can be traversed and printed like any
+tree. Before it is evaluated or normalised it must be *bound*, which substitutes each variable's value. A predicate with
+an unset variable evaluates to unknown, like a predicate on an absent attribute.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ NEVER_TRUE = Not(EVERYTHING)
 
 CONTEXT_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 CONTEXT_BYTES = 2048
-"""The size of a whole context as msgpack, at most. It is sent with each login and saved with a durable session."""
+"""Maximum size of a client's context, encoded as msgpack. It is sent with every login and stored with a durable
+session.
+"""
 
 _QUOTED_OR_NAME = re.compile(rf""""(?:[^"\\]++|\\.)*+"?|'[^']*+'?|`[^`]*+`?|\$({CONTEXT_NAME.pattern})""", re.DOTALL)
 _CHECKED: dict[type, Callable[..., Predicate]] = {
@@ -54,7 +56,7 @@ _CHECKED: dict[type, Callable[..., Predicate]] = {
 
 
 class ContextName(msgspec.Struct, frozen=True):
-    """`$name`."""
+    """A reference to a context variable, written `$name`."""
 
     name: str
 
@@ -63,12 +65,16 @@ class ContextName(msgspec.Struct, frozen=True):
 
 
 def names_in(text: str) -> list[str]:
-    """Return the `$names` in the text of a filter or rule, each once and without the dollar sign."""
+    """Return the distinct context variable names (without `$`) in the text of a filter or rule."""
     return list(dict.fromkeys(filter(None, _QUOTED_OR_NAME.findall(text)))) if "$" in text else []
 
 
 def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str, Scalar]:
-    """Return the context with these values; None removes a name. Raises FilterError for a bad name, value or size."""
+    """Return a copy of the context with `changes` applied. A value of None removes the variable.
+
+    Raises:
+        FilterError: A name or value is invalid, or the context exceeds CONTEXT_BYTES.
+    """
     result = dict(context)
     for name, value in changes.items():
         if not isinstance(name, str) or not CONTEXT_NAME.fullmatch(name):
@@ -90,10 +96,12 @@ def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str
 
 
 def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
-    """Return a checked predicate, whose values may be names. Raises FilterError if no context could make it valid."""
+    """Build and validate a predicate whose values may be `$names`. Raises FilterError if no context can make it
+    valid.
+    """
     if ContextName not in map(type, fields[1] if kind is Membership else fields):
         return _CHECKED[kind](*fields)
-    # The values that are written out are checked with harmless ones in place of the names.
+    # Validate the literal values by substituting valid placeholders for the variables.
     harmless: tuple[object, ...] = ()
     if kind is WithinBox or kind is NearPoint:
         harmless = (*fields[:2], -90, 0, 90, 0)
@@ -105,15 +113,16 @@ def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
 
 
 def names_of(predicate: Predicate) -> tuple[str, ...]:
-    """Return the context names in a predicate."""
+    """Return the names of the context variables that a predicate uses."""
     values = predicate.values if isinstance(predicate, Membership) else astuple(predicate)
     return tuple(one.name for one in values if isinstance(one, ContextName))
 
 
 def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
-    """Return the predicate with the context's values; None if one is missing. A list just leaves missing ones out.
+    """Substitute context values into a predicate. Return None if a variable is unset; an `in` list skips unset ones.
 
-    Raises: FilterError for a value that cannot stand there, such as a string for a latitude.
+    Raises:
+        FilterError: A value is invalid in its position, such as a string for a latitude.
     """
     written = predicate.values if isinstance(predicate, Membership) else astuple(predicate)
     values = [context.get(one.name) if isinstance(one, ContextName) else one for one in written]
@@ -131,28 +140,28 @@ def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
 
 
 class OpenPredicate(msgspec.Struct, frozen=True):
-    """A predicate with names, and its part in its template.
-
-    widens:  the filter matches more if this predicate is true of more; otherwise it matches less.
-    unknown: the constant that has the same effect on what the filter matches as an unknown predicate here.
-    """
+    """A predicate that uses context variables, with its effect on the enclosing template."""
 
     predicate: Predicate
     widens: bool
+    """True if loosening the predicate makes the filter match more; False if it makes it match less (under `not`)."""
     unknown: Tree
+    """The constant tree to substitute when a variable is unset. It affects matching in the same way as unknown."""
 
     def bound(self, context: Context) -> Tree:
-        """Return what stands in its place in this context. Raises FilterError."""
+        """Return the tree that replaces this predicate in the given context. Raises FilterError for an invalid
+        value.
+        """
         return bound_predicate(self.predicate, context) or self.unknown
 
 
 def open_predicates(template: Tree, *, widens: bool = True, negated: bool = False) -> Iterator[OpenPredicate]:
-    """Yield the predicates that have names, from left to right. The keywords are for the recursion."""
+    """Yield the predicates that use context variables, left to right. The keyword arguments are for recursion only."""
     if isinstance(template, And | Or):
         for operand in template.operands:
             yield from open_predicates(operand, widens=widens, negated=negated)
     elif isinstance(template, Not | IsNotTrue):
-        # `is not true` takes unknown for false, whatever stands around it.
+        # `is not true` treats unknown as false regardless of enclosing negations, so it resets `negated`.
         yield from open_predicates(
             template.operand, widens=not widens, negated=isinstance(template, Not) and not negated
         )
@@ -161,7 +170,7 @@ def open_predicates(template: Tree, *, widens: bool = True, negated: bool = Fals
 
 
 def filled(template: Tree, parts: Iterator[Tree]) -> Tree:
-    """Return the template with these trees in place of its open predicates, from left to right."""
+    """Replace the template's predicates that use context variables with `parts`, left to right."""
     if isinstance(template, And | Or):
         return type(template)(tuple([filled(operand, parts) for operand in template.operands]))
     if isinstance(template, Not | IsNotTrue):
@@ -170,10 +179,10 @@ def filled(template: Tree, parts: Iterator[Tree]) -> Tree:
 
 
 def bound(template: Tree, context: Context) -> Tree:
-    """Return a tree that is true of exactly what the template matches in this context. Raises FilterError."""
+    """Substitute the context's values into a template, giving a plain filter tree. Raises FilterError."""
     return filled(template, (one.bound(context) for one in open_predicates(template)))
 
 
 def widest(template: Tree) -> Tree:
-    """Return a tree that is true of everything that the template matches in any context."""
+    """Return a tree that matches every publication that the template could match in any context."""
     return filled(template, (EVERYTHING if one.widens else NEVER_TRUE for one in open_predicates(template)))

@@ -1,7 +1,7 @@
-"""Normal form -> a tree with the same meaning, for people: where only the normal form of a filter is at hand.
+"""Converts a normal form back to a filter tree, to display a filter whose original text is not available.
 
-The tree is true exactly where the form holds. It is not the tree that the form came from, and where it is not true it
-may be unknown where that one is false.
+The tree matches the same publications as the normal form. It differs from the original tree, and may evaluate to
+unknown where the original is false.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _TESTS = (
 
 
 def tree_of_normal(form: normal.NormalForm) -> Tree | None:
-    """Return a tree that is true exactly where the normal form holds; None if that is everywhere."""
+    """Return a tree that matches the same publications as the normal form, or None if the form matches everything."""
     if not all(form):
         return None
     conjunctions = [_joined(And, [_tree_of_atom(atom) for atom in conjunction]) for conjunction in form]

@@ -1,6 +1,6 @@
-"""Normal form <-> bytes (msgpack), as it travels between access points and matchers and lies in snapshots.
+"""Serialises a filter's normal form as msgpack, for messages from access points to matchers and for snapshots.
 
-Numbers keep their type and value: integers stay integers up to 64 bits, floats stay doubles, -0.0 included.
+Numbers keep their type and exact value: 64-bit integers stay integers, and floats stay doubles, including -0.0.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _CONJUNCTIONS = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 def encode_normal(form: NormalForm) -> bytes:
-    """Return the normal form as msgpack."""
+    """Encode a normal form as msgpack."""
     return _ENCODER.encode(form)
 
 
@@ -31,7 +31,7 @@ def encoded_disjunction(forms: list[bytes]) -> bytes:
 
 
 def decode_normal(data: bytes) -> NormalForm:
-    """Return the normal form again; raises CodecError for bytes that are none."""
+    """Decode and validate a normal form. Raises CodecError for invalid bytes."""
     try:
         form = _DECODER.decode(data)
         _check(form)
@@ -41,13 +41,13 @@ def decode_normal(data: bytes) -> NormalForm:
 
 
 def _check(form: NormalForm) -> None:
-    """Raise ValueError for what the types allow and the normal form doesn't."""
+    """Raise ValueError if the normal form violates an invariant that its types cannot express."""
     if not form:
         raise ValueError("no conjunction")
     for conjunction in form:
         for atom in conjunction:
             numbers: tuple[object, ...] = ()
-            if type(atom) is Interval:  # by far the most frequent
+            if type(atom) is Interval:  # by far the most common atom, so test it first
                 numbers = (atom.low, atom.high)
                 if atom.low is None and atom.high is None:
                     raise ValueError("an interval without bounds")

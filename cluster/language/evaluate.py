@@ -1,11 +1,10 @@
-"""The plain evaluator of the tree: the oracle that everything else must equal.
+"""The reference evaluator for filter trees. Every other matcher is tested against it, so keep it simple.
 
-It follows the definition word for word and does nothing clever; keep it so. The values are Kleene's three: True,
-False, and None for unknown. A predicate is unknown when its attribute is absent, null or of another type than the
-predicate speaks of; `exists`, `missing` and `is ...` are never unknown.
+It uses Kleene's three-valued logic: True, False, and None for unknown. A predicate is unknown if its attribute is
+absent, null or of a different type than the predicate expects. `exists`, `missing` and `is ...` are never unknown.
 
-Attributes map names to bool, int, finite float, str or None. Values of other types count as of another type.
-int and float compare as exact numbers (Python does so itself), and bool is not a number.
+Attribute values are bool, int, finite float, str or None; any other type is a type mismatch. int and float are compared
+exactly, and bool is not a number.
 """
 
 from __future__ import annotations
@@ -29,8 +28,8 @@ from cluster.language.tree import (
     WithinBox,
 )
 
-_NOTHING = object()  # the value of an absent attribute
-_OTHER = 0  # the kind of a value that no publication may carry
+_NOTHING = object()  # sentinel for an absent attribute
+_OTHER = 0  # type code for values that are not allowed in a publication
 _KINDS: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING, type(None): NULL, object: ABSENT}
 _TESTED = {
     "exists": NULL | BOOL | NUMBER | STRING,
@@ -83,7 +82,7 @@ def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
 
 
 def kind_of(value: object) -> int:
-    """Return the kind of a value: one of normal's bits, or 0 for a value that no publication may carry."""
+    """Return a value's type as a bit of the type mask in `normal.py`, or 0 for an unsupported type."""
     return _KINDS.get(type(value), _OTHER)
 
 

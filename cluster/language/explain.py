@@ -1,10 +1,10 @@
-"""Why a filter holds for some attributes or does not: the tree with each node's value, and what each predicate found.
+"""Explains why a filter does or does not match: the result of each node, and the values that each predicate saw.
 
-The values are Kleene's, as in `evaluate.py`, which has the last word about every predicate; here they are only put
-together again, node by node. A negated predicate is one line: what was found is the same, whichever way it is asked.
+Predicates are evaluated by `evaluate.py`; this module only combines their three-valued results. A negated predicate is
+shown as one node.
 
-An explanation also names the fewest predicates that would have to come out otherwise for the filter to hold. It takes
-predicates for independent of each other. Where they are not, as in `a > 5 and a > 3`, changing one may change another.
+An explanation also lists the smallest set of predicates whose results must change for the filter to match. That assumes
+independent predicates: in `a > 5 and a > 3`, changing one may change the other.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from cluster.language.tree import (
 
 WORDS = {True: "true", False: "false", None: "unknown"}
 _VALUES = {word: value for value, word in WORDS.items()}
-SHOWN = 100  # characters of a text in the rendering
+SHOWN = 100  # longer texts are truncated to this many characters
 _KIND_NAMES = {normal.BOOL: "bool", normal.NUMBER: "number", normal.STRING: "string"}
 _OUTCOMES = {"starts_with": "starts with", "ends_with": "ends with", "contains": "contains", "like": "is like"}
 
 
 class Finding(NamedTuple):
-    """What a predicate found. code: one of the words under `Explanation.reason`; off_by: see there."""
+    """Why a predicate had its result. The fields become `reason`, `detail` and `off_by` of an Explanation."""
 
     code: str
     detail: str
@@ -54,37 +54,37 @@ class Finding(NamedTuple):
 
 
 class Explanation(msgspec.Struct, frozen=True):
-    """A node and what it came to.
-
-    kind:       "and", "or", "not", "is not true", or "predicate", which has no operands.
-    value:      True, False, or None for unknown.
-    text:       canonical; position: where it begins in the canonical text of the whole filter, in characters.
-    decided_by: places in `operands` of those whose values make this one: for `and` the false ones, else the unknown
-                ones, else all; for `or` the true ones, else the unknown ones, else all.
-    reason:     of a predicate: absent, null, other_type (then it is unknown); below, above (the bounds, by `off_by`, in
-                the attribute's unit, None if that is no finite number), within (its bounds), equal, different;
-                listed, not_listed; matched, not_matched (a string); is_kind, is_other_kind; inside, outside (a box);
-                near, far (by `off_by` metres); no_place (numbers that are no coordinates); always (the filter `true`).
-                "" for other nodes.
-    detail:     the same in words, with the value found.
-    """
+    """The result of evaluating one node of a filter, with the results of its operands."""
 
     kind: str
+    """One of "and", "or", "not", "is not true" and "predicate". A predicate has no operands."""
     value: bool | None
+    """True, False, or None for unknown."""
     text: str
+    """The node's canonical text."""
     position: int
+    """The character offset of the node in the canonical text of the whole filter."""
     decided_by: tuple[int, ...] = ()
+    """Indexes of the operands that determined the result. For `and` and `or`, those with the same value as the node."""
     operands: tuple[Explanation, ...] = ()
     reason: str = ""
+    """Why a predicate had its result; empty for other nodes.
+
+    Unknown result: absent, null, other_type. Comparison or range: below, above, within, equal, different. `in`: listed,
+    not_listed. String match: matched, not_matched. Type test: is_kind, is_other_kind. Geo: inside, outside, near, far,
+    no_place (invalid coordinates). The filter `true`: always.
+    """
     detail: str = ""
+    """The reason as a readable phrase, including the attribute's value."""
     off_by: float | None = None
+    """Distance from the bound, if finite: in the attribute's unit for below and above, in metres for far."""
 
     def to_change(self) -> tuple[Explanation, ...]:
-        """Return the fewest predicates that would have to come out otherwise for this to be true; none if it is."""
+        """Return the smallest set of predicates whose results must change for this node to be true."""
         return _to_change(self, (True,))
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as a JSON object, `value` as a word; the caller owns it."""
+        """Return the explanation as a new JSON object, with `value` as "true", "false" or "unknown"."""
         found: dict[str, Any] = {"kind": self.kind, "value": WORDS[self.value], "text": self.text}
         found["position"] = self.position
         if self.operands:
@@ -98,14 +98,14 @@ class Explanation(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Explanation:
-        """Return what `to_json` gave."""
+        """Rebuild an explanation from the output of `to_json`."""
         fields = {**document, "value": _VALUES[document["value"]]}
         fields["decided_by"] = tuple(fields.get("decided_by", ()))
         fields["operands"] = tuple(map(cls.from_json, fields.get("operands", ())))
         return cls(**fields)
 
     def __str__(self) -> str:
-        """Return a line for each node, `*` where it decides about the one above; and what would have to change."""
+        """Render one line per node, with `*` on the deciding operands, followed by the predicates that must change."""
         lines = _lines(self, "", "")
         if self.value is not True:
             changes = self.to_change()
@@ -116,7 +116,7 @@ class Explanation(msgspec.Struct, frozen=True):
 
 
 def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> Explanation:
-    """Return what the tree comes to, node by node. position: where its text begins in the text of the whole."""
+    """Evaluate a tree and explain each node's result. `position` is the tree's offset in the whole filter's text."""
     text = text_of(tree)
     if tree == EVERYTHING:
         return Explanation("predicate", True, text, position, reason="always", detail="every publication matches")
@@ -156,9 +156,9 @@ def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> 
 
 
 def _to_change(node: Explanation, wanted: tuple[bool | None, ...]) -> tuple[Explanation, ...]:
-    """Return the fewest predicates to change so that the node has a wanted value.
+    """Return the smallest set of predicates to change so that the node has one of the `wanted` values.
 
-    wanted: True or False, alone or together with None for unknown.
+    `wanted` contains either True or False, and optionally None for unknown.
     """
     if node.value in wanted:
         return ()
@@ -233,7 +233,7 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
 
 
 def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
-    """Return in words how a string differs from one that looks the same and is asked for; "" where none looks so."""
+    """Describe how `value` differs from a look-alike string in `asked`. Return "" if there is no look-alike."""
     for one in asked:
         told = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
         if told is not None:
@@ -247,7 +247,7 @@ def _beside(code: str, bound: Scalar, value: Scalar, found: str) -> Finding:
     if isinstance(value, str) or isinstance(bound, str):
         return Finding(code, f"{found}: {'before' if code == 'below' else 'behind'} {literal_text(bound)}")
     try:
-        # Exact: 2**53 + 1 and 2.0**53 are not the same number, though their difference in doubles is 0.
+        # Subtract exactly: 2**53 + 1 and 2.0**53 differ, although their floating-point difference is 0.
         off_by = float(abs(Fraction(value) - Fraction(bound)))
     except OverflowError:
         return Finding(code, f"{found}: {code} {literal_text(bound)}")
@@ -275,7 +275,7 @@ def _place_finding(node: WithinBox | NearPoint, attributes: Mapping[str, object]
 
 
 def _unknown(name: str, attributes: Mapping[str, object], kinds: list[int]) -> Finding | None:
-    """Return why nothing of these kinds is to be compared with; None if something is."""
+    """Return a Finding if the attribute is absent, null or not of one of these types; otherwise None."""
     kind = kind_of(attributes[name]) if name in attributes else normal.ABSENT
     if kind in kinds:
         return None
@@ -285,7 +285,7 @@ def _unknown(name: str, attributes: Mapping[str, object], kinds: list[int]) -> F
 
 
 def _held(name: str, attributes: Mapping[str, object]) -> str:
-    """Return what an attribute holds, in words."""
+    """Describe an attribute's type and value, such as "no2 is the number 40"."""
     if name not in attributes:
         return f"{name_text(name)} is absent"
     value = attributes[name]

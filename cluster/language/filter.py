@@ -1,4 +1,4 @@
-"""The filter as the rest of Kittiwake sees it: one checked tree with its normal form."""
+"""The public `Filter` class, a validated tree with its normal form, and the functions that create one."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from cluster.language.printer import normal_form_text, text_of
 from cluster.language.text import tree_of_text
 from cluster.language.tree import Tree, attributes_of, check_limits, measure
 
-# Canonical text is at most this many times as long as the text it came from (a control character, one byte in raw
-# text, takes six as an escape; `1e15` prints with 18 characters), so shorter texts fit without being printed.
+# Canonical text is at most this many times longer than its source (an escaped control character takes six bytes, and
+# `1e15` prints as 18 characters). So a short source fits the size limit without being printed to check.
 _GROWTH = 8
 
 
 class FilterCost(msgspec.Struct, frozen=True):
-    """What a filter costs an index: the size of its tree and of its normal form."""
+    """The size of a filter's tree and normal form, which determines its cost in the matching index."""
 
     predicates: int
     depth: int
@@ -40,9 +40,9 @@ class FilterCost(msgspec.Struct, frozen=True):
 
 
 class Filter:
-    """A filter within its limits that can be true. Immutable; equal filters have the same tree.
+    """An immutable, validated filter: it is within the size limits and can match something.
 
-    Made by `parse`, `Filter.from_json` or `as_filter`.
+    Create one with `parse`, `Filter.from_json` or `as_filter`. Filters are equal if their canonical texts are.
     """
 
     __slots__ = ("_text", "normal_form", "tree")
@@ -51,24 +51,24 @@ class Filter:
     normal_form: NormalForm
 
     def __init__(self, tree: Tree, form: NormalForm, text: str | None = None) -> None:
-        """For the functions of this module: the tree was checked and the normal form is its own."""
+        """Internal constructor. The caller must pass a validated tree and that tree's normal form."""
         self.tree = tree
         self.normal_form = form
         self._text = text
 
     @classmethod
     def from_tree(cls, tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-        """Return the filter of a tree that a program built; raises FilterError."""
+        """Create a filter from a tree. Raises FilterError if it exceeds a limit or can never be true."""
         check_limits(tree, limits)
         return cls(tree, normal_form(tree, limits), _canonical(tree, limits))
 
     @classmethod
     def from_json(cls, found: object, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-        """Return the filter of the JSON spelling (an object, not its text); raises FilterError."""
+        """Create a filter from its decoded JSON form (a dict, not a string). Raises FilterError."""
         return cls.from_tree(tree_of_json(found, limits), limits)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the JSON spelling; the caller owns it."""
+        """Return the filter's JSON form as a new dict."""
         return json_of(self.tree)
 
     @property
@@ -91,19 +91,19 @@ class Filter:
         return FilterCost(predicates, depth, len(self.normal_form), atoms)
 
     def describe(self) -> str:
-        """Return the normal form for people, one conjunction a line."""
+        """Return the normal form as readable text, one conjunction per line."""
         return normal_form_text(self.normal_form)
 
     def matches(self, attributes: Mapping[str, object]) -> bool:
-        """Tell whether the filter is true for the attributes."""
+        """Return whether the filter is true for these attributes."""
         return evaluate(self.tree, attributes) is True
 
     def evaluate(self, attributes: Mapping[str, object]) -> bool | None:
-        """Return True, False, or None for unknown."""
+        """Evaluate the filter on these attributes: True, False, or None for unknown."""
         return evaluate(self.tree, attributes)
 
     def explain(self, attributes: Mapping[str, object]) -> Explanation:
-        """Return what each part of the filter comes to, and why; positions are in `text`."""
+        """Explain the result of each part of the filter for these attributes. Positions are offsets into `text`."""
         return explain(self.tree, attributes)
 
     def __eq__(self, other: object) -> bool:
@@ -120,9 +120,10 @@ class Filter:
 
 
 def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Return the filter of a text.
+    """Parse the text of a filter.
 
-    Raises: FilterError with reason, position and limit for a text that is malformed, never true, or over a limit.
+    Raises:
+        FilterError: The text is malformed, can never be true, or exceeds a limit.
     """
     if not isinstance(text, str):
         raise FilterError(f"the text of a filter must be a string, not {type(text).__name__}")
@@ -133,12 +134,12 @@ def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
             canonical = _canonical(tree, limits)
         return Filter(tree, normal_form(tree, limits), canonical)
     except FilterError as error:
-        # What is wrong with the filter as a whole starts where the filter does.
+        # Errors about the filter as a whole are reported at position 0.
         raise FilterError(error.reason, position=0, limit=error.limit) from error
 
 
 def read_filter(spelling: str, limits: FilterLimits) -> Filter:
-    """Return the filter, in text form or, behind a brace, in JSON form. Raises FilterError."""
+    """Parse a filter from a string: as JSON if it starts with `{`, otherwise as filter text. Raises FilterError."""
     if not spelling.startswith("{"):
         return parse(spelling, limits)
     size = len(spelling.encode())
@@ -156,7 +157,7 @@ FilterLike = str | Mapping[str, Any] | Filter | Expression
 
 
 def as_filter(spelling: object, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Return the filter of any spelling: text, an expression of `F`, a JSON object, or a Filter (returned as it is)."""
+    """Convert filter text, an `F` expression or a JSON object to a Filter. A Filter is returned unchanged."""
     if isinstance(spelling, Filter):
         return spelling
     if isinstance(spelling, str):
@@ -171,7 +172,7 @@ def as_filter(spelling: object, limits: FilterLimits = DEFAULT_LIMITS) -> Filter
 
 
 def _canonical(tree: Tree, limits: FilterLimits) -> str:
-    """Return the canonical text, which has to fit as well: it is what travels."""
+    """Return the canonical text and check its size, because clients send that text to the broker."""
     text = text_of(tree)
     size = len(text.encode())
     if size > limits.text_bytes:

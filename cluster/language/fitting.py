@@ -1,4 +1,4 @@
-"""Whether a filter can match the readings that there are, judged by their attributes' names and types alone.
+"""Checks a filter against the attribute names and types of observed readings, to catch typos and type errors.
 
     seen = Seen()
     for attributes in readings:
@@ -7,12 +7,11 @@
     fit.possible   False
     str(fit)       "of 410 readings none has n02. Did you mean no2?"
 
-Values play no part: `no2 > 4000` fits wherever `no2` is a number, as it may yet come true. A filter does not fit if it
-asks for a name that no reading has, or for a number where all readings have text. The judgement goes by the normal form
-(`normal.py`): a conjunction fits when each of its atoms meets a kind of value that was seen.
+Values are ignored: `no2 > 4000` fits as long as `no2` is a number. A filter does not fit if it needs an attribute that
+no reading has, or a type that the attribute never had. The check uses the normal form: a conjunction fits if each of
+its atoms accepts an observed type.
 
-`Seen` is bounded: it counts NAMES_KEPT names, and of further ones it knows only that there were some. From then on no
-name is reported as missing.
+`Seen` tracks at most MAX_NAMES names. After it overflows, no attribute is reported as missing.
 """
 
 from __future__ import annotations
@@ -46,34 +45,31 @@ from cluster.language.normal import (
 from cluster.language.printer import name_text
 
 NAMES_KEPT = 1000
-"""Attribute names that are counted; further ones are not."""
+"""Maximum number of attribute names that `Seen` tracks."""
 COMPARED = 8
-"""Names that are compared letter by letter with one that no reading has: those that share most with it."""
+"""Number of known names, the most similar first, that are compared in detail with a misspelt name."""
 MISFITS_TOLD = 3
-"""Of one filter, at the most."""
+"""Maximum number of mismatched attributes reported for one filter."""
 
 KINDS = (NULL, BOOL, NUMBER, STRING)
 """The order of the counts of `Seen.names`."""
 _PLACES: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
 _WORDS = {NULL: "null", BOOL: "true or false", NUMBER: "a number", STRING: "text"}
 _ALIKE = str.maketrans({"0": "o", "1": "l", "i": "l", "|": "l", "5": "s", "-": None, "_": None, ".": None, " ": None})
-"""Characters that people take for each other, and those that they leave out."""
+"""Maps commonly confused characters to one form, and removes separators."""
 
 
 class Seen(msgspec.Struct, array_like=True):
-    """What attributes some readings had.
-
-    readings: how many there were.
-    names:    attribute name -> how many readings had it as null, bool, number and string.
-    more:     there were names that are not counted.
-    """
+    """Counts of the attribute names and types observed in a sample of readings."""
 
     readings: int = 0
     names: dict[str, list[int]] = {}
+    """For each attribute, the number of readings in which it was null, a bool, a number and a string."""
     more: bool = False
+    """Whether further names were ignored because MAX_NAMES was reached."""
 
     def add(self, attributes: Mapping[str, object]) -> None:
-        """Count one reading. A value of any other type than these four counts as absent, as it does for a filter."""
+        """Count one reading. A value of an unsupported type counts as absent."""
         self.readings += 1
         names = self.names
         for name, value in attributes.items():
@@ -102,7 +98,7 @@ class Seen(msgspec.Struct, array_like=True):
                 self.more = True
 
     def kinds(self, name: str) -> int:
-        """Return the mask of the kinds that the attribute had, ABSENT included; of any kind if that is not known."""
+        """Return the mask of types observed for an attribute, including ABSENT. An untracked name may have any type."""
         counts = self.names.get(name)
         if counts is None:
             return ANY_KIND if self.more else ABSENT
@@ -114,20 +110,19 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 class Misfit(msgspec.Struct, frozen=True):
-    """An attribute that no reading had as the filter asks for it.
-
-    readings:  how many were looked at; having: how many of them had the attribute.
-    found:     the types that it had, in words; empty if none had it.
-    wanted:    the types that the filter asks for, in words; empty if it asks for its absence.
-    alike:     a name that some readings had and that may be meant; "" for none.
-    """
+    """An attribute that never appeared with the type that the filter requires."""
 
     attribute: str
     readings: int
+    """Number of readings examined."""
     having: int
+    """Number of readings that had the attribute."""
     found: tuple[str, ...] = ()
+    """Names of the observed types; empty if the attribute never appeared."""
     wanted: tuple[str, ...] = ()
+    """Names of the types that the filter accepts; empty if it requires the attribute to be absent."""
     alike: str = ""
+    """A similar observed attribute name to suggest, or ""."""
 
     def __str__(self) -> str:
         name, count = name_text(self.attribute), f"{self.readings:,}"
@@ -141,23 +136,21 @@ class Misfit(msgspec.Struct, frozen=True):
 
 
 class Fit(NamedTuple):
-    """The judgement.
-
-    possible: readings with such attributes may match.
-    misfits:  the parts of the filter that can't hold; if it is possible all the same, they make no difference.
-    readings: how many were looked at.
-    """
+    """The result of checking a filter against observed attribute names and types."""
 
     possible: bool
+    """Whether readings with the observed attributes could match the filter."""
     misfits: tuple[Misfit, ...]
+    """The mismatched attributes. If `possible` is true, they affect only some alternatives of the filter."""
     readings: int = 0
+    """Number of readings examined."""
 
     def __str__(self) -> str:
         return "\n".join(map(str, self.misfits))
 
 
 def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
-    """Judge whether readings such as those seen can match the filter. Without readings everything is possible."""
+    """Check whether readings like those in `seen` can match the filter. With no readings, every filter fits."""
     form = filter.normal_form if isinstance(filter, Filter) else filter
     if not seen.readings:
         return Fit(True, ())
@@ -191,7 +184,7 @@ def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
 
 
 def _mask(atom: AnyAtom) -> int:
-    """Return the kinds of value for which the atom may hold."""
+    """Return the mask of value types that can satisfy the atom."""
     if isinstance(atom, Kinds):
         return atom.mask
     if isinstance(atom, OneOf):
@@ -204,9 +197,9 @@ def _names(atom: AnyAtom) -> tuple[str, ...]:
 
 
 def name_like(name: str, names: Iterable[str]) -> str:
-    """Return the name that somebody who wrote this one may have meant; "" if none is near.
+    """Suggest a correction for a misspelt name from `names`, or return "" if none is similar.
 
-    First one that looks the same (`n02`, `NO2`, `no_2` for `no2`), then one that differs in little.
+    Look-alikes (`n02`, `NO2` or `no_2` for `no2`) are preferred over fuzzy matches.
     """
     known = {other: _skeleton(other) for other in names if other != name}
     own = _skeleton(name)
@@ -214,7 +207,7 @@ def name_like(name: str, names: Iterable[str]) -> str:
         if skeleton == own:
             return other
     skeletons = {skeleton: other for other, skeleton in known.items()}
-    # To compare two names takes up to a millisecond, and a connection point has others to serve meanwhile.
+    # difflib takes up to 1 ms per pair and blocks the connection point, so shortlist candidates by shared bigrams.
     pieces = _pieces(own)
     promising = heapq.nlargest(COMPARED, skeletons, lambda one: len(pieces & _pieces(one)) / (len(own) + len(one) + 1))
     near = difflib.get_close_matches(own, promising, n=1, cutoff=0.75)
@@ -223,7 +216,7 @@ def name_like(name: str, names: Iterable[str]) -> str:
 
 @lru_cache(2 * NAMES_KEPT)
 def _pieces(skeleton: str) -> frozenset[str]:
-    """Return the letters of a name, and its pairs of neighbouring letters."""
+    """Return the set of a name's characters and bigrams."""
     return frozenset((*skeleton, *map("".join, pairwise(skeleton))))
 
 

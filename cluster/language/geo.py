@@ -1,12 +1,11 @@
-"""Places on the earth: distance, boxes, and the box around a circle.
+"""Geometry for the geo predicates: distances, bounding boxes, and the bounding box of a circle.
 
-Coordinates are degrees, WGS 84; distance is along the great circle of a sphere with the earth's mean radius, which is
-within 0.6 % of the ellipsoid's. A pair of numbers is a place when latitude is in -90..90 and longitude in -180..180;
-any other pair lies in no box and near nothing (it isn't wrapped round: 190 is more often a mistake than a way to
-write -170).
-Longitudes 180 and -180 are one meridian, and at a pole every longitude is the same place.
+Coordinates are WGS 84 degrees. Distances are great-circle distances on a sphere with the earth's mean radius, within
+0.6 % of the ellipsoid's. Coordinates outside -90..90 and -180..180 match no box or circle; they are not wrapped,
+because 190 is more often a mistake than another way to write -170.
 
-A box whose west is greater than its east crosses the date line.
+Longitudes 180 and -180 are the same meridian, and longitude is irrelevant at a pole. A box with west > east crosses the
+date line.
 """
 
 from __future__ import annotations
@@ -15,20 +14,20 @@ import math
 
 EARTH_RADIUS_METRES = 6_371_008.8  # mean radius of WGS 84, (2a + b) / 3, IUGG
 
-# Radians added around a circle before its box is taken. The haversine formula in doubles errs by at most about 2e-8 rad
-# (near the antipode, where asin is steep); 1e-7 rad is 0.64 m on the ground.
+# Margin added to a circle's radius before computing its bounding box. The haversine formula's floating-point error is
+# at most about 2e-8 rad (near the antipode); 1e-7 rad is 0.64 m.
 _MARGIN_RADIANS = 1e-7
 
 Ranges = tuple[tuple[float, float], ...]
 
 
 def is_place(latitude: float, longitude: float) -> bool:
-    """Tell whether the two numbers are coordinates at all."""
+    """Return whether the latitude and longitude are in their valid ranges."""
     return -90 <= latitude <= 90 and -180 <= longitude <= 180
 
 
 def metres_between(latitude: float, longitude: float, other_latitude: float, other_longitude: float) -> float:
-    """Return the great-circle distance in metres of two places.
+    """Return the great-circle distance between two points, in metres.
 
     Source: haversine formula, Sinnott, Virtues of the haversine, Sky and Telescope 68(2), 1984.
     """
@@ -44,7 +43,7 @@ def metres_between(latitude: float, longitude: float, other_latitude: float, oth
 
 
 def is_near(latitude: float, longitude: float, centre_latitude: float, centre_longitude: float, metres: float) -> bool:
-    """Tell whether a pair of numbers is a place at most `metres` from the centre."""
+    """Return whether the coordinates are valid and at most `metres` from the centre."""
     return (
         is_place(latitude, longitude)
         and metres_between(latitude, longitude, centre_latitude, centre_longitude) <= metres
@@ -52,7 +51,7 @@ def is_near(latitude: float, longitude: float, centre_latitude: float, centre_lo
 
 
 def is_within(latitude: float, longitude: float, south: float, west: float, north: float, east: float) -> bool:
-    """Tell whether a pair of numbers is a place in the box, its edges included."""
+    """Return whether the coordinates are valid and inside the box, including its edges."""
     if not (is_place(latitude, longitude) and south <= latitude <= north):
         return False
     if abs(latitude) == 90:
@@ -65,7 +64,7 @@ def is_within(latitude: float, longitude: float, south: float, west: float, nort
 
 
 def longitude_ranges(west: float, east: float) -> Ranges:
-    """Return the closed ranges of longitude, ascending and apart, that lie between west and east."""
+    """Return the longitudes from `west` to `east` as sorted, disjoint, closed ranges, split at the date line."""
     if west > east:
         return ((-180, east), (west, 180))
     ranges: list[tuple[float, float]] = [(west, east)]
@@ -77,10 +76,10 @@ def longitude_ranges(west: float, east: float) -> Ranges:
 
 
 def circle_bounds(latitude: float, longitude: float, metres: float) -> tuple[float, float, Ranges]:
-    """Return (south, north, longitude ranges) of a box that holds every place `is_near` accepts.
+    """Return (south, north, longitude ranges) of a box that contains every point that `is_near` accepts.
 
-    The box is a little larger than the circle, never smaller.
-    Source: Bronstein and Semendjajew; the meridians that touch a circle are asin(sin r / cos latitude) from its centre.
+    The box is slightly larger than the circle. The tangent meridians are asin(sin r / cos latitude) from the centre
+    (Bronstein and Semendjajew).
     """
     radius = metres / EARTH_RADIUS_METRES + _MARGIN_RADIANS
     degrees = math.degrees(radius)

@@ -1,7 +1,7 @@
-"""Exact evaluation of the normal form: a plain yes or no for each atom.
+"""Evaluates a filter's normal form exactly, with two-valued logic.
 
-This is what an index asks when its own columns are too coarse (float64 beyond 2**53, LIKE, great circles). It shares no
-code with the oracle but the string operators and the geometry, so that a test that compares the two says something.
+The matching index uses this where its own columns are not precise enough: integers beyond 2**53, LIKE patterns and
+circles. It shares only the string operators and geometry with `evaluate.py`, so tests can check one against the other.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ _KIND_OF_TYPE: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: S
 
 
 def normal_matches(form: NormalForm, attributes: Mapping[str, object]) -> bool:
-    """Tell whether one of the conjunctions holds; equals `evaluate(tree, attributes) is True`."""
+    """Return whether any conjunction of the normal form holds. Equivalent to `evaluate(tree, attributes) is True`."""
     return any(conjunction_holds(conjunction, attributes) for conjunction in form)
 
 
 def conjunction_holds(conjunction: Conjunction, attributes: Mapping[str, object]) -> bool:
-    """Tell whether all atoms of the conjunction hold."""
+    """Return whether all atoms of the conjunction hold for the attributes."""
     return all(holds(atom, attributes) for atom in conjunction)
 
 
 def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
-    """Tell whether one atom holds for the attributes, absence and type included."""
+    """Return whether one atom of a normal form holds for the attributes."""
     if type(atom) is Near:
         return _near(atom, attributes)
     assert not isinstance(atom, Near)
@@ -50,7 +50,7 @@ def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
 
 
 def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value: object = _ABSENT) -> bool:
-    """Tell whether an atom on one attribute holds for its value; without a value, for its absence."""
+    """Return whether a single-attribute atom holds for a value. Omit `value` to test an absent attribute."""
     kind = ABSENT if value is _ABSENT else _KIND_OF_TYPE.get(type(value), 0)
     if isinstance(atom, Interval):
         return kind == NUMBER and _inside(value, atom.low, atom.high, atom.low_open, atom.high_open)
@@ -66,7 +66,7 @@ def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value
 
 
 def kinds_of(values: tuple[bool | int | float | str, ...]) -> int:
-    """Return the mask of the kinds of some values."""
+    """Return the bit mask of the types that occur in `values`."""
     mask = 0
     for value in values:
         mask |= _KIND_OF_TYPE[type(value)]

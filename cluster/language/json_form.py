@@ -1,4 +1,4 @@
-"""Tree <-> JSON spelling: plain dicts, lists and scalars, ready for any JSON library.
+"""Converts between a filter tree and its JSON form, made of plain dicts, lists and scalars.
 
     {"op": ">", "attribute": "no2", "value": 40}          also == != < <= >= starts_with ends_with contains like
     {"op": "between", "attribute": "lat", "low": 40.38, "high": 40.45}
@@ -11,7 +11,7 @@
     {"op": "and", "of": [.., ..]}   {"op": "or", "of": [.., ..]}
     {"op": "not", "of": ..}         {"op": "is_not_true", "of": ..}
 
-Keys that an operator doesn't know are refused: a misspelt one would otherwise widen a filter without a word.
+Unknown keys are rejected, because a misspelt key could silently widen a filter.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _CIRCLE = ("latitude", "longitude", "centre_latitude", "centre_longitude", "metr
 
 
 def json_of(node: Tree) -> dict[str, Any]:
-    """Return the JSON spelling of a tree; `tree_of_json` of it gives the tree back."""
+    """Return the JSON form of a tree. This is the inverse of `tree_of_json`."""
     if node == tree.EVERYTHING:
         return {"op": "true"}
     if isinstance(node, And | Or):
@@ -76,11 +76,12 @@ def json_of(node: Tree) -> dict[str, Any]:
 
 
 def tree_of_json(found: object, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
-    """Return the tree of a JSON spelling, within the limits.
+    """Build a tree from a filter's JSON form, and check the size limits.
 
-    Raises: FilterError whose reason starts with the path of the object at fault, `$.of[1]: ...`.
+    Raises:
+        FilterError: The filter is invalid. The reason starts with the path of the bad object, such as `$.of[1]`.
     """
-    # Or in And in Or ... counts a level of depth only every other time, see tree.walk.
+    # In alternating `and`/`or` nesting only every second level counts as depth (see `tree.walk`), so allow twice.
     read = _read(found, "$", 2 * limits.depth + 2, limits)
     tree.check_limits(read, limits)
     return read
@@ -145,7 +146,7 @@ def _predicate(operator: object, found: Mapping[str, object], path: str) -> Tree
 
 
 def _fields(found: Mapping[str, object], path: str, *keys: str) -> list[object]:
-    """Return the values of the keys; raise for one that is missing and for any other but 'op'."""
+    """Return the values of `keys`. Raises FilterError if one is missing, or if there is an extra key besides "op"."""
     for key in keys:
         if key not in found:
             raise FilterError(f"{path}: {found['op']} needs {key!r}")

@@ -1,7 +1,7 @@
-"""One predicate -> the conjunctions where it is true, where it is false, and where it is unknown.
+"""Translates one predicate into three sets of conjunctions: for when it is true, false and unknown.
 
-The three sets share no input and together hold every input; `normalise.py` puts them together.
-A conjunction under construction maps an attribute to its atoms.
+The three sets are disjoint and together cover every input. `normalise.py` combines them. A `Draft` is a conjunction
+under construction, which maps each attribute to its atoms.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _MASKS = {
 
 
 def where_true(node: Predicate) -> list[Draft]:
-    """Return the conjunctions, one of which holds exactly where the predicate is true; none if it never is."""
+    """Return the disjunctive normal form of "the predicate is true". It is empty if the predicate is never true."""
     if isinstance(node, Comparison):
         return _compared(node.attribute, node.operator, node.value)
     if isinstance(node, Range):
@@ -67,14 +67,14 @@ def where_true(node: Predicate) -> list[Draft]:
 
 
 def where_false(node: Predicate) -> list[Draft]:
-    """Return the conjunctions, one of which holds exactly where the predicate is false."""
+    """Return the disjunctive normal form of "the predicate is false"."""
     if isinstance(node, Comparison):
         return _compared(node.attribute, _COMPLEMENTS[node.operator], node.value)
     if isinstance(node, Range):
         below = _compared(node.attribute, "<", node.low)
         return below + _compared(node.attribute, ">", node.high)
     if isinstance(node, Membership):
-        # Combined even alone: no bool is in neither of (true, false).
+        # Simplify even this single atom: `not in (true, false)` is unsatisfiable.
         return _drafts([member(node.attribute, node.values, negated=True)])
     if isinstance(node, StringMatch):
         return _matched(node, negated=True)
@@ -86,7 +86,7 @@ def where_false(node: Predicate) -> list[Draft]:
 
 
 def where_unknown(node: Predicate) -> list[Draft]:
-    """Return the conjunctions, one of which holds exactly where the predicate is unknown."""
+    """Return the disjunctive normal form of "the predicate is unknown"."""
     if isinstance(node, KindTest):
         return []
     if isinstance(node, WithinBox | NearPoint):
@@ -108,7 +108,7 @@ def _single(atom: Kinds | Interval | StringInterval | OneOf | Pattern) -> list[D
 
 
 def _drafts(*conjunctions: list[AnyAtom]) -> list[Draft]:
-    """Return the conjunctions with the atoms of each attribute combined; contradictory ones are left out."""
+    """Simplify each conjunction per attribute, and drop the contradictory ones."""
     drafts: list[Draft] = []
     for atoms in conjunctions:
         by_attribute: Draft = {}
@@ -162,7 +162,7 @@ def _matched(node: StringMatch, *, negated: bool) -> list[Draft]:
     if operator == "==":
         return _single(OneOf(node.attribute, (text,), negated))
     if text == "":
-        # Every string starts with, ends with and contains the empty one.
+        # Every string starts with, ends with and contains the empty string.
         return [] if negated else _single(Kinds(node.attribute, STRING))
     return _single(Pattern(node.attribute, operator, text, negated))
 
@@ -189,7 +189,7 @@ def _outside_box(node: WithinBox) -> list[Draft]:
         [Interval(node.latitude, node.north, None, True, False), number],
     ]
     poles = _poles(node)
-    # Between the parallels, poles aside, a place lies outside the box where its longitude is in a gap.
+    # Within the box's latitudes, except at a pole, a point is outside if its longitude is outside the box's ranges.
     latitudes = Interval(node.latitude, node.south, node.north, -90 in poles, 90 in poles)
     ranges = geo.longitude_ranges(node.west, node.east)
     conjunctions.extend([latitudes, gap] for gap in _gaps(node.longitude, ranges))
@@ -204,7 +204,7 @@ def _poles(node: WithinBox) -> tuple[int, ...]:
 
 
 def _gaps(attribute: str, ranges: geo.Ranges) -> list[Interval]:
-    """Return the open intervals that the closed ranges, ascending and apart, leave out."""
+    """Return the complement of sorted, disjoint, closed ranges, as open intervals."""
     edges: list[float | None] = [None]
     for low, high in ranges:
         edges += [low, high]

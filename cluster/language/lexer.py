@@ -1,13 +1,12 @@
-"""Text of a filter -> tokens.
+"""Splits the text of a filter into tokens.
 
-A token is (kind, value, position). The kind of a keyword or symbol is itself in lower case (`and`, `<=`); the others
-are `name` (bare), `quoted` (a name in backticks), `context` (`$name`), `literal`, `end` and `error`. An error is a
-token too, so that the parser reports whatever is wrong first in reading order; a `limit` token behind it holds the
-limit passed, or 0.
+A token is (kind, value, position). The kind of a keyword or symbol is its lower-case text (`and`, `<=`). The other
+kinds are `name`, `quoted` (a name in backticks), `context` (`$name`), `literal`, `end` and `error`. Errors are tokens
+so that the parser reports the leftmost problem first. An `error` token is followed by a `limit` token, whose value is
+the exceeded limit or 0.
 
-Double-quoted strings take JSON's escapes, single-quoted ones are raw with `''` for a quote, and in backticks two
-backticks stand for one. Identifiers are ASCII letters, digits and `_`, with dots between them; other names stand in
-backticks.
+Double-quoted strings use JSON escapes. Single-quoted strings are raw, with `''` for a quote. Identifiers consist of
+ASCII letters, digits and `_`, joined by dots. Other names go in backticks, where two backticks mean one.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
 Token = tuple[str, Scalar, int]
 
-# `number`, `string` and `bool` mean something after `is` only and stay free as names.
+# `number`, `string` and `bool` are special only after `is`, so they remain usable as attribute names.
 KEYWORDS = frozenset(
     {"and", "or", "not", "is", "in", "between", "starts_with", "ends_with", "contains", "like"}
     | {"exists", "missing", "within", "near", "true", "false", "null"}
@@ -65,9 +64,10 @@ _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
 
 
 def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
-    """Return the tokens of a text, closed by one `end` or `error` token.
+    """Tokenise a filter. The list ends with an `end` token, or with an `error` and a `limit` token.
 
-    Raises FilterError at once for a text that is over the limit or isn't Unicode.
+    Raises:
+        FilterError: The text exceeds the size limit or is not valid Unicode.
     """
     if len(text) > limits.text_bytes or not text.isascii():
         _check_size(text, limits)
@@ -77,7 +77,7 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
         group = found.lastindex
         assert group is not None
         value = found[group]
-        position = found.start(group) - (3 < group < 7)  # a string or quoted name starts with its quote
+        position = found.start(group) - (3 < group < 7)  # a string or quoted name starts at its quote
         try:
             if group == 1:
                 word = _WORDS.get(value.lower())
@@ -127,7 +127,7 @@ def _check_size(text: str, limits: FilterLimits) -> None:
 def _checked_name(name: str, limits: FilterLimits) -> str:
     if not name:
         raise FilterError("an attribute's name must not be empty")
-    # A character takes at most four bytes, so most names need no encoding to be measured.
+    # A character is at most four bytes in UTF-8, so short names need not be encoded to check their size.
     if len(name) * 4 > limits.name_bytes and len(name.encode()) > limits.name_bytes:
         raise FilterError(f"an attribute's name of more than {limits.name_bytes} bytes", limit=limits.name_bytes)
     return name
@@ -139,7 +139,7 @@ def _number(digits: str) -> int | float:
         if number - number != 0:
             raise FilterError("a number beyond the range of a double; NaN and infinities are refused")
         return number
-    # The length comes first: int() of thousands of digits is slow, and refused by Python with another exception.
+    # Check the length first: int() is slow on thousands of digits, and raises ValueError beyond its own limit.
     if len(digits) > 20 or not INTEGER_LOWEST <= (integer := int(digits)) <= INTEGER_HIGHEST:
         raise FilterError("an integer must fit in 64 bits, signed or unsigned")
     return integer
@@ -160,7 +160,7 @@ def _unescaped(raw: str, position: int) -> str:
 
     text = _ESCAPE.sub(replace, raw)
     try:
-        # Two escapes may make one character beyond the first plane; what stays a surrogate is alone.
+        # Join escaped surrogate pairs into one character. An unpaired surrogate fails to decode.
         return text.encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeDecodeError:
         raise FilterError("an escape that is a lone surrogate is not a character") from None

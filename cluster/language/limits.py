@@ -1,4 +1,4 @@
-"""How large a filter may be. Each bound keeps the work for one filter small, whoever wrote it."""
+"""Size limits for filters. They bound the work that a single filter can cause."""
 
 from __future__ import annotations
 
@@ -6,27 +6,26 @@ import msgspec
 
 
 class FilterLimits(msgspec.Struct, frozen=True):
-    """The bounds that a filter is held to; the same ones for text, JSON and Python.
-
-    predicates:   predicates in the tree.
-    depth:        how deep `not`, parentheses and `is not true` nest. Text counts what is written, so that superfluous
-                  parentheses count too; the other spellings count what their canonical text would hold.
-    text_bytes:   bytes (UTF-8) of the text as given, and of the canonical text.
-    list_values:  values in the list of one `in`.
-    conjunctions: conjunctions in the normal form.
-    normal_bytes: bytes of the encoded normal form, where one long string may stand in each of many conjunctions.
-    name_bytes:   bytes (UTF-8) of an attribute's name.
-    """
+    """The size limits of a filter. They apply equally to its text, JSON and Python forms."""
 
     predicates: int = 64
     depth: int = 16
+    """Maximum nesting of `not`, parentheses and `is not true`.
+
+    In text, redundant parentheses count too. The JSON and Python forms are measured by their canonical text.
+    """
     text_bytes: int = 8192
+    """Maximum UTF-8 size of both the given text and the canonical text."""
     list_values: int = 256
+    """Maximum number of values in one `in` list."""
     conjunctions: int = 1024
+    """Maximum number of conjunctions in the normal form."""
     normal_bytes: int = 512 * 1024
+    """Maximum size of the encoded normal form, which can repeat a long string in many conjunctions."""
     name_bytes: int = 256
+    """Maximum UTF-8 size of an attribute name."""
 
 
 DEFAULT_LIMITS = FilterLimits()
 WIDEST_LIMITS = FilterLimits(1 << 30, 64, 1 << 30, 1 << 30, 1 << 30, 1 << 30, 1 << 30)
-"""For reading a filter again that was accepted before, whatever the configuration allowed then or allows by now."""
+"""Limits for re-parsing a filter that was accepted earlier, possibly under a different configuration."""

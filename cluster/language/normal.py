@@ -1,12 +1,12 @@
-"""The normal form of a filter: what the matching index is given.
+"""The disjunctive normal form of a filter, which is the input of the matching index.
 
-A filter holds exactly when one of its conjunctions holds; a conjunction holds when all of its atoms hold. Kleene's
-third value is gone: an atom states outright for which values it holds, absence and type included, so `holds` is a
-plain yes or no. That is what lets `(t > 5) is not true` and `not (t > 5)` be told apart without three-valued
-logic in the index: the first becomes `t <= 5` or "t is absent, null, a bool or a string", the second `t <= 5` alone.
+A filter matches if any of its conjunctions holds, and a conjunction holds if all of its atoms hold. Atoms are
+two-valued: each states exactly which values satisfy it, including absence and type. So the index needs no three-valued
+logic: `not (t > 5)` becomes `t <= 5`, while `(t > 5) is not true` becomes `t <= 5` or "t is absent, null, a bool or a
+string".
 
-Numbers compare as exact numbers: 2**53 + 1 differs from 2.0**53. bool is not a number. -0.0 equals 0.
-Strings compare by code point, which is also the order of their UTF-8 bytes.
+Numbers are compared exactly: 2**53 + 1 differs from 2.0**53, -0.0 equals 0, and bool is not a number. Strings are
+compared by code point, which is also the order of their UTF-8 bytes.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ import msgspec
 
 Value = bool | int | float | str | None
 
-# Kinds of value, one bit each, for `Kinds.mask`.
+# Value types, one bit each, for `Kinds.mask`.
 ABSENT, NULL, BOOL, NUMBER, STRING = 1, 2, 4, 8, 16
 ANY_KIND = 31
 
 
 class Atom(msgspec.Struct, frozen=True, array_like=True, tag_field="atom"):
-    """One condition on one attribute (`Near`: on two)."""
+    """The smallest unit of a normal form: a two-valued test of one attribute (two for `Near`)."""
 
 
 class Kinds(Atom, frozen=True, array_like=True, tag="k"):
-    """Holds when the kind of the attribute's value is in the mask (ABSENT counts as a kind)."""
+    """Holds if the type of the attribute's value is in `mask`. ABSENT counts as a type."""
 
     attribute: str
     mask: int
@@ -52,9 +52,9 @@ class StringInterval(Atom, frozen=True, array_like=True, tag="s"):
 
 
 class OneOf(Atom, frozen=True, array_like=True, tag="m"):
-    """Holds when the value equals one of `values` (bools, numbers, strings; never empty, no two equal).
+    """Holds if the value equals one of `values`, which is non-empty and has no duplicates.
 
-    Negated: holds when the value is of the kind of one of them and equals none.
+    If `negated`, holds if the value equals none of them but has the same type as at least one.
     """
 
     attribute: str
@@ -63,9 +63,9 @@ class OneOf(Atom, frozen=True, array_like=True, tag="m"):
 
 
 class Pattern(Atom, frozen=True, array_like=True, tag="p"):
-    """Holds for strings that match; negated, for strings that do not.
+    """Holds for strings that match a string operator or, if `negated`, for strings that do not.
 
-    operator: starts_with, ends_with, contains or like (`text` is then the LIKE pattern as written, with its escapes).
+    `operator` is starts_with, ends_with, contains or like. For like, `text` is the pattern with its escapes.
     """
 
     attribute: str
@@ -75,9 +75,10 @@ class Pattern(Atom, frozen=True, array_like=True, tag="p"):
 
 
 class Near(Atom, frozen=True, array_like=True, tag="n"):
-    """Holds when both values are numbers and the point is at most `metres` from the centre; negated, farther.
+    """Holds if both attributes are numbers and the point is within `metres` of the centre (outside, if `negated`).
 
-    The normal form adds the bounding intervals beside a plain `Near`, so an index may treat it as a residue to verify.
+    A non-negated Near always comes with bounding-box intervals, so an index can look those up and verify Near
+    afterwards.
     """
 
     latitude: str
@@ -91,16 +92,21 @@ class Near(Atom, frozen=True, array_like=True, tag="n"):
 AnyAtom = Kinds | Interval | StringInterval | OneOf | Pattern | Near
 Conjunction = tuple[AnyAtom, ...]
 NormalForm = tuple[Conjunction, ...]
-"""At least one conjunction. An empty conjunction always holds. Atoms are sorted by attribute; at most one Interval,
-one StringInterval, one Kinds and one plain Member for an attribute in a conjunction."""
+"""A disjunction of one or more conjunctions. An empty conjunction always holds.
+
+Atoms are sorted by attribute. A conjunction has at most one Interval, StringInterval, Kinds and non-negated OneOf per
+attribute.
+"""
 
 NOTHING: NormalForm = ((Kinds("", NULL),),)
-"""Matches no publication, as no attribute has an empty name. For a subscription that stays open though it cannot match
-at present, as its user's permission or its client's context may change again."""
+"""A normal form that matches nothing, because no attribute has an empty name.
+
+It keeps a subscription open while the user's permission or the client's context rules out every match.
+"""
 
 
 def conjunctions_naming(form: NormalForm, attribute: str) -> NormalForm:
-    """Return the conjunctions that ask something of an attribute, and cannot hold without it; there may be none."""
+    """Return the conjunctions that can hold only if the attribute is present. The result may be empty."""
     return tuple(conjunction for conjunction in form if any(_needs(atom, attribute) for atom in conjunction))
 
 

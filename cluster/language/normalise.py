@@ -1,22 +1,19 @@
-"""Tree -> normal form: where is the filter true, as a disjunction of conjunctions of atoms.
+"""Converts a filter tree to disjunctive normal form.
 
-Negation is pushed down by asking each node not "are you true?" only but one of four questions, each answered through
-the same questions to its operands:
+Negation is pushed down to the predicates by expanding each node for one of four outcomes:
 
-    question    of not x       of x and y                of x or y               of x is not true
+    outcome     of not x       of x and y                of x or y               of x is not true
     true        x false        x true and y true         x true or y true        x not true
     false       x true         x false or y false        x false and y false     x true
     not true    x not false    x not true or y not true  x not true and ...      x true
     not false   x not true     x not false and ...       x not false or ...      x not true
 
-A predicate answers with where it is true or false, joined for the last two with where it is unknown. So Kleene's third
-value is gone below this module.
+For a predicate, "not true" is false or unknown, and "not false" is true or unknown. The result is two-valued.
 
-The hard case is a conjunction of disjunctions, whose normal form may be exponential. Operands are multiplied one at a
-time, the shortest first; a product over the limit is refused. So is a filter that takes more than 8 merges for each
-conjunction allowed, though contradictions may have thinned the product out: the work is bounded whatever the filter.
-Merging long lists on one attribute counts as a merge more for each 8 values.
-`x in (..)` and `!=` stay one atom and multiply nothing.
+The normal form of a conjunction of disjunctions can be exponentially large. Operands are multiplied out one at a time,
+shortest first, and the filter is rejected as soon as the product exceeds the conjunction limit. To bound CPU time even
+when contradictions keep the product small, at most 8 merges are allowed per permitted conjunction. Merging `in` lists
+on one attribute costs one extra merge per 8 values. `x in (..)` and `!=` are single atoms.
 """
 
 from __future__ import annotations
@@ -36,20 +33,21 @@ _VALUES_PER_MERGE = 8
 
 
 class Work:
-    """What the normal forms of this process have cost. merges: of two conjunctions, a few microseconds each.
+    """A process-wide count of conjunction merges during normalisation. A merge takes a few microseconds.
 
-    Whoever wants to know the cost of a filter, be it refused, looks before and after.
+    To measure the CPU cost of a filter, even a rejected one, read the counter before and after.
     """
 
     merges = 0
 
 
 def normal_form(tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> NormalForm:
-    """Return the normal form of a tree that is within the limits.
+    """Return the normal form of a tree that is within the size limits.
 
-    Raises: FilterError if the filter can't be true, or needs more conjunctions than allowed.
-    Cost:   about 3 µs a predicate in a conjunction; at most 50 ms, for a filter that uses up its merges (measured on
-            one core of the development machine).
+    Takes about 3 µs per predicate in a conjunction, and about 50 ms for a filter that exhausts its merge budget.
+
+    Raises:
+        FilterError: The filter can never be true, or its normal form exceeds a limit.
     """
     expansion = _Expansion(limits.conjunctions)
     drafts = expansion.within_limit(expansion.expand(tree, _TRUE))
@@ -59,7 +57,7 @@ def normal_form(tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> NormalForm
     if len(form) == 1:
         return form
     if not all(form):
-        return ((),)  # one of them always holds: the others change nothing
+        return ((),)  # an empty conjunction is always true, so the others are redundant
     form = _distinct(form)
     size = len(encode_normal(form))
     if size > limits.normal_bytes:
@@ -70,7 +68,7 @@ def normal_form(tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> NormalForm
 
 
 class _Expansion:
-    """Expands one tree; counts the merges."""
+    """Expands one tree to disjunctive normal form, within a budget of merges."""
 
     __slots__ = ("_limit", "_merges_left")
 
@@ -87,7 +85,7 @@ class _Expansion:
         if isinstance(node, Not):
             return self.expand(node.operand, _OPPOSITE[question])
         if isinstance(node, IsNotTrue):
-            # Two-valued from here up, so "false" and "not true" ask the same of it.
+            # `is not true` is never unknown, so "false" and "not true" are the same outcome for it.
             return self.expand(node.operand, _NOT_TRUE if question in (_TRUE, _NOT_FALSE) else _TRUE)
         drafts = where_true(node) if question in (_TRUE, _NOT_FALSE) else where_false(node)
         return drafts + where_unknown(node) if question in (_NOT_TRUE, _NOT_FALSE) else drafts
@@ -104,17 +102,16 @@ class _Expansion:
         return product
 
     def within_limit(self, drafts: list[Draft]) -> list[Draft]:
-        """Return the drafts, without doubles if it takes that to fit; refuse what doesn't."""
+        """Check the conjunction limit. Drafts over the limit are deduplicated first, and rejected if still too many."""
         if len(drafts) <= self._limit:
             return drafts
-        # Only now is it worth looking for doubles.
         drafts = list({_key(_finished(draft)): draft for draft in drafts}.values())
         if len(drafts) > self._limit:
             self._refuse()
         return drafts
 
     def _merge(self, one: Draft, other: Draft) -> Draft | None:
-        """Return the conjunction of two, or None if they contradict each other. Neither argument is changed."""
+        """Return the AND of two conjunctions as a new draft, or None if they contradict each other."""
         merged = one | other
         if len(merged) == len(one) + len(other):
             return merged
@@ -148,7 +145,7 @@ def _distinct(form: NormalForm) -> NormalForm:
 
 
 def _key(conjunction: Conjunction) -> object:
-    """Return a key that tells conjunctions apart. It holds the members' types, since True and 1 are equal to Python."""
+    """Return a key for deduplicating conjunctions. It includes value types, because True == 1 in Python."""
     return tuple((atom, *map(_is_bool, atom.values)) if isinstance(atom, OneOf) else atom for atom in conjunction)
 
 

@@ -1,13 +1,14 @@
 """The four string operators: starts_with, ends_with, contains and like.
 
-All compare code points as they are, without case folding or Unicode normalisation. In a LIKE pattern `%` stands for
-any run of characters (the empty one and line ends included), `_` for exactly one, and a backslash takes the meaning
-away from the `%`, `_` or backslash behind it; before anything else, or at the end, a backslash is refused.
+All compare code points, without case folding or Unicode normalisation. In a LIKE pattern, `%` matches any substring
+(including an empty one and line breaks), and `_` matches exactly one character. A backslash escapes `%`, `_` or a
+backslash, and is an error anywhere else.
 
-A LIKE pattern isn't handed to `re`: `%a%a%a%b` as `.*a.*a.*a.*b` backtracks for minutes on a long string of a's.
-Between two `%` the leftmost place is always the best one, so the pieces are looked for one after the other, each by
-`str.find`, or where it holds `_` by the shift-and algorithm. Worst case: n * m / 64 word operations for a string of n
-and a pattern of m characters.
+LIKE is not translated to a regular expression, because `.*a.*a.*a.*b` backtracks for minutes on a long run of a's.
+Instead, the segments between `%` signs are matched greedily from the left, with `str.find` or, if a segment contains
+`_`, with the shift-and algorithm. The worst case is n * m / 64 word operations for a string of n and a pattern of m
+characters.
+
 Source: shift-and, Baeza-Yates and Gonnet, A new approach to text searching, CACM 35(10), 1992.
 """
 
@@ -20,14 +21,15 @@ from cluster.errors import FilterError
 
 OPERATORS = ("starts_with", "ends_with", "contains", "like")
 
-_ANY_ONE = None  # stands for `_` in a parsed piece
+_ANY_ONE = None  # represents the `_` wildcard in a parsed segment
 _Piece = list[str | None]
 
 
 def split_like(pattern: str) -> list[_Piece]:
-    """Return the pieces of a LIKE pattern between its `%`; a character is itself, `_` is None.
+    """Split a LIKE pattern at each `%` into lists of characters, with None for `_`.
 
-    One piece more than there are `%`. Raises FilterError for a backslash that escapes nothing.
+    Raises:
+        FilterError: The pattern has an invalid escape.
     """
     piece: _Piece = []
     pieces = [piece]
@@ -50,10 +52,7 @@ def split_like(pattern: str) -> list[_Piece]:
 
 
 def simplify_like(pattern: str) -> tuple[str, str]:
-    """Return an equivalent (operator, text), simpler than `like` where there is one.
-
-    The operator is one of `==`, `starts_with`, `ends_with`, `contains` and `like`.
-    """
+    """Rewrite a LIKE pattern as `==`, `starts_with`, `ends_with` or `contains` if possible. Return (operator, text)."""
     pieces = split_like(pattern)
     if any(_ANY_ONE in piece for piece in pieces):
         return "like", pattern
@@ -72,14 +71,14 @@ def simplify_like(pattern: str) -> tuple[str, str]:
 
 
 class _Segment:
-    """One piece of a LIKE pattern, ready to be looked for."""
+    """A compiled part of a LIKE pattern between two `%` wildcards."""
 
     __slots__ = ("_literal", "_masks", "_wild", "length")
 
     def __init__(self, piece: _Piece) -> None:
         self.length = len(piece)
         self._literal = None if _ANY_ONE in piece else "".join(character for character in piece if character)
-        # Bit i of a mask is set where position i of the piece accepts the character; `_wild` serves all others.
+        # Bit i of a character's mask is set if position i accepts it. `_wild` is the mask of all other characters.
         self._wild = sum(1 << index for index, character in enumerate(piece) if character is _ANY_ONE)
         self._masks: dict[str, int] = {}
         for index, character in enumerate(piece):
@@ -87,7 +86,7 @@ class _Segment:
                 self._masks[character] = self._masks.get(character, self._wild) | 1 << index
 
     def find(self, text: str, start: int, end: int) -> int:
-        """Return where the piece first lies inside text[start:end], or -1."""
+        """Return the index of the segment's first match in text[start:end], or -1."""
         if self._literal is not None:
             return text.find(self._literal, start, end)
         state = 0
@@ -130,7 +129,7 @@ def _like(pattern: str) -> Callable[[str], bool]:
 
 @lru_cache(maxsize=4096)
 def string_test(operator: str, text: str) -> Callable[[str], bool]:
-    """Return a function that says whether a string matches; kept for the 4096 pairs used last."""
+    """Compile a string operator and its argument into a function that tests a string."""
     if operator == "starts_with":
         return lambda value: value.startswith(text)
     if operator == "ends_with":

@@ -1,7 +1,7 @@
-"""Tree -> canonical text, and the normal form in words.
+"""Formats a filter tree as canonical text, and a normal form as readable text.
 
-The canonical text of a tree is the shortest that the parser reads back as the same tree: operators in their first
-spelling, keywords in lower case, no parentheses beyond the needed ones, `not` inside a predicate where it has a place.
+Canonical text parses back to the same tree. It uses `==` and `!=`, lower-case keywords, no redundant parentheses, and
+infix negation where possible (`a not in (1)`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _KIND_WORDS = (
 
 
 def text_of(tree: Tree) -> str:
-    """Return the canonical text; `tree_of_text` of it gives the tree back."""
+    """Return the canonical text of a tree. This is the inverse of `tree_of_text`."""
     if isinstance(tree, Or):
         return " or ".join(map(text_of, tree.operands))
     if isinstance(tree, And):
@@ -54,14 +54,14 @@ def text_of(tree: Tree) -> str:
 
 
 def name_text(name: str) -> str:
-    """Return an attribute's name as it stands in text."""
+    """Format an attribute name for filter text, in backticks if necessary."""
     if PLAIN_NAME.fullmatch(name) and name.lower() not in KEYWORDS:
         return name
     return "`" + name.replace("`", "``") + "`"
 
 
 def literal_text(value: Scalar | ContextName) -> str:
-    """Return a value as it stands in text."""
+    """Format a value as a literal of the filter language."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
@@ -72,7 +72,7 @@ def literal_text(value: Scalar | ContextName) -> str:
 
 
 def normal_form_text(form: normal.NormalForm) -> str:
-    """Return the normal form for people, one conjunction a line; not meant to be parsed."""
+    """Format a normal form for display, one conjunction per line. The result is not valid filter text."""
     return "\n".join(" and ".join(map(_atom_text, conjunction)) or "(always)" for conjunction in form)
 
 

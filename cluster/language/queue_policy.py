@@ -1,19 +1,18 @@
-"""What a subscription wants to happen when its client does not keep up.
+"""Queue policies: what happens to a subscription's notifications when the client cannot keep up.
 
-    block                        nothing is lost: whoever published waits
-    drop_oldest                  the oldest that waits gives way
-    drop_newest                  what comes to a full queue is not taken in
-    latest_per_key(attribute)    of what waits, the newest for each value of the attribute is kept
-    disconnect                   the client's session ends
+    block                        apply backpressure to publishers; nothing is lost
+    drop_oldest                  drop the oldest queued notification
+    drop_newest                  drop notifications that arrive while the queue is full
+    latest_per_key(attribute)    keep only the newest queued notification for each value of the attribute
+    disconnect                   end the client's session
 
-A policy travels as this text. The attribute's name is written as in a filter: in backticks if it is no identifier.
-What each does, and to a notification that several subscriptions match, is told in
-`connection_point/queue/outbox.py`.
+A policy is sent as this text, with the attribute name written as in a filter. The policies are implemented in
+`connection_point/delivery/queue/`.
 
-latest_per_key. Values are the same if they are the same string, bool or null, or equal numbers (1 and 1.0);
-publications without the attribute replace each other. The newer one takes its own, later place, so that each
-publisher's order holds. Newer is what the cluster took in later: where a whole cluster has died and a publication is
-sent a second time, the second transmission is newer than the first, although the SDK hands out only one of them.
+For latest_per_key, 1 and 1.0 are the same key, and publications without the attribute share one key. The newer
+notification goes to the end of the queue, which preserves per-publisher order. "Newer" means accepted later by the
+cluster, so a publication that is resent after a full cluster restart counts as newer than its first copy, even though
+the SDK delivers only one of them.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ SPELLINGS = (BLOCK, DROP_OLDEST, DROP_NEWEST, f"{LATEST_PER_KEY}(attribute)", DI
 
 
 class Policy(NamedTuple):
-    """One of the names above; `attribute` is None but for latest_per_key."""
+    """A parsed queue policy. `attribute` is set only for latest_per_key."""
 
     name: str
     attribute: str | None = None
 
     @property
     def text(self) -> str:
-        """As it travels; `policy_of` of it gives the policy back."""
+        """The policy's wire format, which `policy_of` parses."""
         return self.name if self.attribute is None else f"{self.name}({name_text(self.attribute)})"
 
 
@@ -55,15 +54,16 @@ def latest_per_key(attribute: str) -> str:
 
 
 def policy_of(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Policy:
-    """Return the policy that the text stands for.
+    """Parse the text of a queue policy.
 
-    Raises: PolicyError, with the position (index in characters) where the trouble starts, and the limit passed.
+    Raises:
+        PolicyError: The text is invalid. The error has the character offset and any exceeded limit.
     """
     plain = _PLAIN.get(text)
     if plain is not None:
         return plain
     name, opened, rest = text.partition("(")
-    at = len(text) - len(rest)  # where the rest begins
+    at = len(text) - len(rest)  # offset of `rest` in `text`
     name = name.strip(" \t\r\n")
     if name != LATEST_PER_KEY:
         if opened and name in _PLAIN:

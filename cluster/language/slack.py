@@ -1,7 +1,7 @@
-"""Slack: a circle or box that moves with a client is filed larger than it is, so that small moves need no new filing.
+"""Pads geo predicates that follow a moving client, so that small moves need no update of the matching index.
 
-The slack makes it half as wide again, which is 2.25 times the area. Where the predicate narrows its filter (behind a
-`not`) it is filed smaller by as much. Other predicates get no slack.
+A circle or box is indexed 1.5 times as wide as it is (2.25 times the area). Under a `not`, it is indexed half as wide
+instead. Other predicates are not padded.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from cluster.language.tree import NearPoint, Tree, WithinBox
 
 SLACK = 0.5
 LOOSEST = 3
-"""A filed shape is replaced when it is this many times as wide or narrow as the exact one, as after zooming a map."""
+"""An indexed shape is replaced once its width differs from the exact shape's by this factor, as after zooming a map."""
 _ROUNDING_METRES = 0.5
-"""More than the error of three distances together; see `geo.py`."""
+"""Safety margin that exceeds the combined rounding error of three distance calculations."""
 _AROUND_THE_EARTH_METRES = 2 * math.pi * geo.EARTH_RADIUS_METRES
 
 
 def with_slack(exact: Tree, *, widens: bool) -> Tree:
-    """Return the predicate for matchers: a circle or box made larger if `widens`, else smaller; others as given."""
+    """Return the predicate to index: a circle or box is enlarged if `widens`, else shrunk. Others are unchanged."""
     slack = SLACK if widens else -SLACK
     if isinstance(exact, NearPoint) and exact.metres < _AROUND_THE_EARTH_METRES:
         return replace(exact, metres=exact.metres * (1 + slack))
@@ -36,7 +36,7 @@ def with_slack(exact: Tree, *, widens: bool) -> Tree:
 
 
 def is_within_slack(exact: Tree, filed: Tree, *, widens: bool) -> bool:
-    """Tell whether the filed predicate still does for the exact one: it lets as much through, and not far more."""
+    """Return whether the indexed predicate still passes everything that the exact one does, and not far more."""
     inner, outer = (exact, filed) if widens else (filed, exact)
     if isinstance(inner, NearPoint) and isinstance(outer, NearPoint):
         apart = geo.metres_between(
@@ -50,4 +50,4 @@ def is_within_slack(exact: Tree, filed: Tree, *, widens: bool) -> bool:
             and outer.north - outer.south <= LOOSEST * (inner.north - inner.south)
             and outer.east - outer.west <= LOOSEST * (inner.east - inner.west)
         )
-    return repr(exact) == repr(filed)  # as nodes, `x == 1` and `x == true` are equal
+    return repr(exact) == repr(filed)  # compare reprs, because the nodes for `x == 1` and `x == true` are equal

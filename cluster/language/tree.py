@@ -1,11 +1,10 @@
-"""The one tree behind the three spellings of a filter, and the only functions that make its nodes.
+"""The syntax tree of a filter, and the validating constructors of its nodes.
 
-Text, JSON and Python all call the functions below, so what is refused in one spelling is refused in all, with the
-same words. `And` and `Or` hold at least two operands and never one of their own kind: both are associative in
-Kleene's logic, so nesting would say nothing. One `And` has no operands: EVERYTHING, which is always true.
+The text, JSON and Python forms all use these constructors, so they reject the same filters with the same messages.
+`And` and `Or` are flattened and have at least two operands. The exception is EVERYTHING, an empty `And`.
 
-Nodes are immutable. Compare filters, not nodes: to Python `1 == True`, so the nodes of `a == 1` and `a == true` are
-equal though the filters differ.
+Nodes are immutable. To test equality, compare Filters and not nodes: `1 == True` in Python, so the nodes of `a == 1`
+and `a == true` are equal although the filters differ.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
 
 class Range(msgspec.Struct, frozen=True):
-    """`attribute between low and high`, both included; two numbers or two strings, low <= high."""
+    """`attribute between low and high`, inclusive. The bounds are two numbers or two strings, with low <= high."""
 
     attribute: str
     low: int | float | str
@@ -45,7 +44,7 @@ class Range(msgspec.Struct, frozen=True):
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """`attribute in (values)`; at least one value, doubles as written."""
+    """`attribute in (values)`. There is at least one value, and duplicates are preserved."""
 
     attribute: str
     values: tuple[Scalar, ...]
@@ -60,7 +59,7 @@ class StringMatch(msgspec.Struct, frozen=True):
 
 
 class KindTest(msgspec.Struct, frozen=True):
-    """`exists attribute`, `missing attribute`, `attribute is kind`; never unknown."""
+    """A presence or type test: `exists a`, `missing a` or `a is number`. It never evaluates to unknown."""
 
     attribute: str
     kind: str
@@ -88,19 +87,19 @@ class NearPoint(msgspec.Struct, frozen=True):
 
 
 class Not(msgspec.Struct, frozen=True):
-    """Kleene's negation: not unknown is unknown."""
+    """Three-valued NOT: the negation of unknown is unknown."""
 
     operand: Tree
 
 
 class And(msgspec.Struct, frozen=True):
-    """Kleene's conjunction."""
+    """Three-valued AND: false if any operand is false, else unknown if any is unknown."""
 
     operands: tuple[Tree, ...]
 
 
 class Or(msgspec.Struct, frozen=True):
-    """Kleene's disjunction."""
+    """Three-valued OR: true if any operand is true, else unknown if any is unknown."""
 
     operands: tuple[Tree, ...]
 
@@ -112,14 +111,14 @@ class IsNotTrue(msgspec.Struct, frozen=True):
 
 
 EVERYTHING = And(())
-"""The filter `true`: every publication, whatever its attributes."""
+"""The filter `true`, which matches every publication."""
 
 Predicate = Comparison | Range | Membership | StringMatch | KindTest | WithinBox | NearPoint
 Tree = Predicate | Not | And | Or | IsNotTrue
 
 
 def attribute_name(name: object) -> str:
-    """Return the name of an attribute, checked; its length is for `check_limits` and the lexer."""
+    """Validate and return an attribute name. Its length is checked separately, by `check_limits` or the lexer."""
     if type(name) is str and name and name.isascii():
         return name
     if not isinstance(name, str):
@@ -131,7 +130,7 @@ def attribute_name(name: object) -> str:
 
 
 def literal(value: object) -> Scalar:
-    """Return a value that a filter may hold: bool, int of 64 bits, finite float or string."""
+    """Validate and return a literal: a bool, a 64-bit integer, a finite float or a string."""
     if isinstance(value, bool) or (type(value) is int and INTEGER_LOWEST <= value <= INTEGER_HIGHEST):
         return value
     if isinstance(value, str):
@@ -155,7 +154,7 @@ def literal(value: object) -> Scalar:
 
 
 def comparison(attribute: object, operator: str, value: object) -> Comparison:
-    """Return a checked comparison; bools have no order."""
+    """Build a validated comparison. Bools support only `==` and `!=`."""
     assert operator in COMPARISONS, operator
     checked = literal(value)
     if isinstance(checked, bool) and operator not in ("==", "!="):
@@ -164,7 +163,7 @@ def comparison(attribute: object, operator: str, value: object) -> Comparison:
 
 
 def between(attribute: object, low: object, high: object) -> Range:
-    """Return a checked range; an empty one is refused, as it is most often low and high swapped."""
+    """Build a validated range. An empty range is rejected, because it usually means that the bounds are swapped."""
     bottom, top = literal(low), literal(high)
     if isinstance(bottom, str) and isinstance(top, str):
         if bottom > top:
@@ -178,7 +177,7 @@ def between(attribute: object, low: object, high: object) -> Range:
 
 
 def member_of(attribute: object, values: Iterable[object]) -> Membership:
-    """Return a checked membership; an empty list is refused."""
+    """Build a validated `in` predicate. The list must not be empty."""
     checked = tuple(map(literal, values))
     if not checked:
         raise FilterError("the list of in must not be empty")
@@ -186,7 +185,7 @@ def member_of(attribute: object, values: Iterable[object]) -> Membership:
 
 
 def string_match(attribute: object, operator: str, text: object) -> StringMatch:
-    """Return a checked string predicate."""
+    """Build a validated starts_with, ends_with, contains or like predicate."""
     assert operator in patterns.OPERATORS, operator
     if not isinstance(text, str):
         raise FilterError(f"{operator} needs a string")
@@ -204,7 +203,7 @@ def kind_test(attribute: object, kind: str) -> KindTest:
 
 
 def within(latitude: object, longitude: object, south: object, west: object, north: object, east: object) -> WithinBox:
-    """Return a checked box, in degrees."""
+    """Build a validated bounding-box predicate. The edges are in degrees."""
     bottom, left = _degrees(south, 90, "south"), _degrees(west, 180, "west")
     top, right = _degrees(north, 90, "north"), _degrees(east, 180, "east")
     if bottom > top:
@@ -215,7 +214,7 @@ def within(latitude: object, longitude: object, south: object, west: object, nor
 def near(
     latitude: object, longitude: object, centre_latitude: object, centre_longitude: object, metres: object
 ) -> NearPoint:
-    """Return a checked circle, in degrees and metres."""
+    """Build a validated circle predicate. The centre is in degrees."""
     radius = _number(metres, "metres")
     if radius < 0:
         raise FilterError("metres must not be negative")
@@ -229,7 +228,7 @@ def near(
 
 
 def all_of(operands: Sequence[Tree]) -> Tree:
-    """Return the conjunction, flattened; one operand is returned as it is."""
+    """Return the flattened AND of the operands. A single operand is returned unchanged."""
     if len(operands) == 1:
         return operands[0]
     flat: list[Tree] = []
@@ -239,7 +238,7 @@ def all_of(operands: Sequence[Tree]) -> Tree:
 
 
 def any_of(operands: Sequence[Tree]) -> Tree:
-    """Return the disjunction, flattened; one operand is returned as it is."""
+    """Return the flattened OR of the operands. A single operand is returned unchanged."""
     if len(operands) == 1:
         return operands[0]
     flat: list[Tree] = []
@@ -249,9 +248,9 @@ def any_of(operands: Sequence[Tree]) -> Tree:
 
 
 def walk(tree: Tree) -> Iterator[tuple[Tree, int]]:
-    """Yield each node, parents first, with its depth: the parentheses and nots around it in the canonical text.
+    """Yield (node, depth) in pre-order. Depth counts the enclosing parentheses and `not`s in the canonical text.
 
-    Needs no recursion, so a tree of any depth that a program can build is walked safely.
+    The traversal is iterative, so it is safe on trees of any depth.
     """
     waiting: list[tuple[Tree, int]] = [(tree, 0)]
     while waiting:
@@ -270,12 +269,12 @@ def walk(tree: Tree) -> Iterator[tuple[Tree, int]]:
 
 
 def is_joined(node: Tree) -> bool:
-    """Tell whether the node joins others, so that it stands in parentheses behind `not`."""
+    """Return whether the node is a non-empty And or Or, which needs parentheses after `not`."""
     return isinstance(node, And | Or) and bool(node.operands)
 
 
 def takes_not(node: Tree) -> bool:
-    """Tell whether `not` is written inside the predicate: `a not in (1)`, `a is not null`."""
+    """Return whether the predicate is negated with an infix `not`, as in `a not in (1)` or `a is not null`."""
     if isinstance(node, KindTest):
         return node.kind not in ("exists", "missing")
     return isinstance(node, Range | Membership | StringMatch)
@@ -299,7 +298,7 @@ def measure(tree: Tree) -> tuple[int, int]:
 
 
 def check_limits(tree: Tree, limits: FilterLimits) -> None:
-    """Refuse a tree that a program built too large; text is checked while it is read, to name the position."""
+    """Raise FilterError if a tree exceeds a size limit. Parsed text does not need this: the parser checks limits."""
     predicates = 0
     for node, depth in walk(tree):
         if depth > limits.depth:
