@@ -1,10 +1,11 @@
-"""Defined conditions: rules that belong to the cluster and publish what they find. In reading order:
+"""Conditions: named rules that the cluster runs itself, and whose results it publishes to any subscriber.
 
-    definition    checks a name, a filter and a rule; the subscription that a condition holds
-    chains        conditions that take the results of others, and circles among them
-    publication   a result as a publication: its attributes, what it replaces, how long it is valid
-    asking        whether a subscriber's filter asks for a result
-    runner        the client that runs one condition inside a connection point
+    definition    validates a condition, and builds the subscription that feeds it
+    chains        validates conditions that consume other conditions' results
+    publication   converts a result to a publication, with its replacing key and time to live
+    asking        decides whether a subscriber's filter explicitly selects condition results
+    runner        the internal client that runs one condition in a connection point
 
-`coordinator/conditions.py` keeps the list, and `connection_point/conditions/` connects runners and subscribers.
+The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See
+docs/reference/conditions.md.
 """

@@ -1,4 +1,4 @@
-"""Whether a subscriber's filter asks for a condition's result, or only happens to match its attributes."""
+"""Distinguishes filters that explicitly select a condition's results from those that match them by accident."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 @lru_cache(maxsize=1024)
 def accepted_tree(spelling: str) -> Tree:
-    """Return the tree of a filter that a connection point has accepted."""
+    """Parse a filter that a connection point has already accepted, ignoring the configured limits."""
     try:
         return read_filter(spelling, WIDEST_LIMITS).tree
     except FilterError:
-        return NEVER_TRUE  # the subscription was updated to a shared rule while the result was underway
+        return NEVER_TRUE  # the subscription was changed to a shared rule while the result was in flight
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:
-    """Tell whether a result matches by an alternative of the filter that needs the attribute `condition`."""
+    """Return whether the result matches a branch of the filter that depends on the `condition` attribute."""
     if not evaluate(filter, result):
         return False
     if isinstance(filter, And | Or):

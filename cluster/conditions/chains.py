@@ -1,4 +1,4 @@
-"""Conditions that take the results of others (`of`). A circle would feed itself for ever, so it is refused."""
+"""Validates conditions that consume other conditions' results (`of`). A cycle would loop forever, so it is rejected."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 
 def check_sources(definition: Definition, known: Mapping[str, Definition]) -> None:
-    """Raise RefusedError if the definition closes a circle, names an unknown condition, or lacks a needed `of`."""
+    """Validate the `of` list of a definition against the existing conditions.
+
+    Raises:
+        RefusedError: `of` forms a cycle or names an unknown condition, or the filter selects a condition without `of`.
+    """
     circle = _circle(definition, known)
     if circle:
         raise RefusedError(f"conditions cannot take each other's results: {' of '.join(circle)}", code="circle")
@@ -27,7 +31,7 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
 
 
 def _circle(definition: Definition, known: Mapping[str, Definition]) -> list[str]:
-    """Return the names on a way along `of` from the definition back to itself; empty if there is none."""
+    """Return the names on a cycle of `of` references through this definition, or [] if there is none."""
     ways = [[definition.name, source] for source in definition.of]
     seen = set()
     while ways:
@@ -42,7 +46,7 @@ def _circle(definition: Definition, known: Mapping[str, Definition]) -> list[str
 
 
 def _asked_for(filter: str) -> list[str]:
-    """Return the texts with which a filter compares the attribute `condition` for equality."""
+    """Return the condition names that a filter tests for with `condition == ...` or `condition in (...)`."""
     values: list[object] = []
     for node, _ in walk(tree_of_text(filter, WIDEST_LIMITS)):
         if isinstance(node, Comparison) and (node.attribute, node.operator) == (NAME_ATTRIBUTE, "=="):

@@ -1,4 +1,4 @@
-"""Checks what somebody wants to define, and says which subscription the condition holds."""
+"""Validates condition definitions, and builds the subscription that feeds each condition."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ from cluster.wire.results import (
 NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
-"""Of filter and rule together. Every connection point gets all definitions at each change."""
+"""Maximum size of a condition's filter and rule. Every change sends all definitions to every connection point."""
 SOURCES_MOST: Final = 16
 UNRESTRICTED: Final = "all"
 NOTICES: Final = ("restarted", "full", "ended")
-"""Results that are about the condition itself. Conditions that take its results do not get them."""
+"""Result types that report a condition's own status. They are not passed on to conditions chained with `of`."""
 
 _SHARED_BYTES = SHARED_ATTRIBUTE.encode()
 
 
 def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimits) -> Definition:
-    """Return the definition of a text with a filter and a rule. Raises FilterError, RefusedError."""
+    """Parse and validate a condition from its `filter then rule` text. Raises FilterError or RefusedError."""
     sources = tuple(sorted(set(of)))
     check_request(Define(0, "define", name, text, list(sources)))
     definition = Definition(name, *_canonical(text, limits), sources)
@@ -56,9 +56,10 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
 
 
 def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definition:
-    """Return the condition behind a subscription with a shared rule. Raises FilterError.
+    """Return the implicit condition that runs a subscription's `shared` rule. Raises FilterError.
 
-    receives: what the subscriber may receive. It is part of the name, so only users who may receive the same share it.
+    `receives` is the subscriber's receive permission. It is hashed into the condition's name, so only users with the
+    same permission share state.
     """
     _check_text(text)
     filter, rule = _canonical(text, limits)
@@ -70,9 +71,10 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
 
 
 def _without_carried(filter: str) -> str:
-    """Return a canonical filter without a last alternative `not true and ...`.
+    """Remove a trailing `or not true and ...` branch from a canonical filter.
 
-    A kept MQTT session carries its options there (`mqtt/subscribing.py`). They must not give it a state of its own.
+    A persistent MQTT session stores its subscription options in that branch (`mqtt/subscribing.py`), and they must not
+    prevent it from sharing rule state with other subscribers.
     """
     match tree_of_text(filter, WIDEST_LIMITS):
         case Or((*others, And((first, _)))) if first == NEVER_TRUE:
@@ -87,7 +89,7 @@ def shared_form(definition: Definition) -> bytes:
 
 
 def shared_name(encoded: bytes | None) -> str:
-    """Return the name of the condition in what `shared_form` has made; "" for any other normal form."""
+    """Extract the condition name from the output of `shared_form`. Return "" for any other normal form."""
     if encoded is None or _SHARED_BYTES not in encoded:
         return ""
     match decode_normal(encoded):
@@ -98,7 +100,7 @@ def shared_name(encoded: bytes | None) -> str:
 
 
 def check_request(frame: Define) -> None:
-    """Check the names and sizes in a request. Raises FilterError, RefusedError."""
+    """Validate the names and sizes in a Define frame. Raises FilterError or RefusedError."""
     if len(frame.of) > SOURCES_MOST:
         reason = f"'of' names {len(frame.of)} conditions, the limit is {SOURCES_MOST}"
         raise RefusedError(reason, code="too_many", limit=SOURCES_MOST)
@@ -109,7 +111,7 @@ def check_request(frame: Define) -> None:
 
 
 def _check_text(text: str) -> None:
-    """Raise FilterError for a filter and rule that are too long for a condition, or that need a client's context."""
+    """Raise FilterError if a condition's text is too long or uses context variables (`$name`)."""
     size = len(text.encode(errors="replace"))
     if size > TEXT_BYTES:
         raise FilterError(f"a condition or shared rule of {size} bytes, the limit is {TEXT_BYTES}", limit=TEXT_BYTES)
@@ -128,7 +130,7 @@ def _check_name(name: str) -> None:
 
 
 def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
-    """Return the filter and the rule of a text, spelt so that equal ones are equal texts."""
+    """Return the canonical texts of the filter and the rule, so that equivalent spellings compare equal."""
     written, rule = read_subscription(text, limits)
     filter = read_filter(written, limits)
     if rule is None:
@@ -142,12 +144,14 @@ def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
 
 
 def subscription_text(definition: Definition) -> str:
-    """Return what the condition subscribes to: its filter, narrowed to what it may see, and its rule."""
+    """Return the condition's subscription: its filter, restricted by its permission and sources, followed by its
+    rule.
+    """
     return f"{text_of(_narrowed(definition))} then {definition.rule}"
 
 
 def check_subscription(definition: Definition, limits: FilterLimits) -> None:
-    """Raise FilterError if the narrowed filter is too large, or is never true."""
+    """Raise FilterError if the filter, combined with the permission and sources, is too large or can never be true."""
     if definition.receives == "none":
         raise FilterNotPermittedError("never true: this user receives nothing")
     if definition.receives == UNRESTRICTED and not definition.of:
@@ -170,7 +174,7 @@ def _narrowed(definition: Definition) -> Tree:
         if is_restricted:
             parts.append(comparison(SCOPE_ATTRIBUTE, "==", scope_of(definition.receives)))
     else:
-        # The matchers must not find its own results for it: with a full queue they would wait for themselves.
+        # Exclude condition results. If a condition matched its own results, a full queue would deadlock it.
         parts.append(tree_of_text(f"missing {SCOPE_ATTRIBUTE}"))
         if is_restricted:
             parts.append(tree_of_text(definition.receives))
@@ -178,11 +182,12 @@ def _narrowed(definition: Definition) -> Tree:
 
 
 def per_attributes(definition: Definition) -> frozenset[str]:
-    """Return the attributes whose value in a result is that of every reading from which the result derives.
+    """Return the attributes whose value in a result equals their value in every reading that contributed to it.
 
-    These are the plain attributes in `per`, as each key has a state of its own. A cell has many places, and a name that
-    `show` or the facts overwrite says nothing of the readings. A chain has none: its sources may mix readings under any
-    attribute, and may be replaced while it keeps its state. Shared rules are for equal permissions alone.
+    These are the plain attributes in `per`, because each key has separate state. Grid cells do not count, nor do names
+    that `show` or the result's metadata overwrite. A chained condition has none, because its sources may mix readings
+    and may be redefined while it keeps its state. A shared rule has none, because only users with identical permissions
+    receive its results.
     """
     return frozenset() if definition.of or definition.kind == "shared" else _per_attributes(definition.rule)
 
@@ -196,10 +201,10 @@ def _per_attributes(rule: str) -> frozenset[str]:
 
 
 def scope_of(receives: str) -> str:
-    """Return the value of SCOPE_ATTRIBUTE in the results of conditions that receive under this permission."""
+    """Return the SCOPE_ATTRIBUTE value that tags the results of conditions running under this receive permission."""
     return UNRESTRICTED if receives == UNRESTRICTED else digest(receives.encode())
 
 
 def digest(data: bytes) -> str:
-    """Return 32 hexadecimal digits that stand for the data."""
+    """Return the first 32 hexadecimal digits of the data's SHA-256 hash."""
     return sha256(data).hexdigest()[:32]

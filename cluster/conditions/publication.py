@@ -1,13 +1,14 @@
-"""Turns a result of a condition into a publication: its attributes, what it replaces, and how long it is valid.
+"""Converts a condition's result to a publication, with its attributes, replacing key and time to live.
 
-What is valid is what a newcomer needs to know the present state:
+Results are retained so that a new subscriber learns the current state:
 
-    entered, left   the newest of each key; silent, back: likewise, beside it
-    top             each reading that was told, until it leaves the window; with `distinct` the newest for each value
-    every           the newest for each value of `latest`
-    others          the newest of each key
+    entered, left   the latest per key
+    silent, back    the latest per key, separately from entered and left
+    top             each emitted reading until it leaves the window; with `distinct`, the latest per value
+    every           the latest per value of `latest`
+    others          the latest per key
 
-Whatever a rule can forget after `folding.forget_s` is valid for that long, so that keys that are gone do not pile up.
+Results for keys that the rule can evict expire after `folding.forget_s`, so that abandoned keys do not accumulate.
 """
 
 from __future__ import annotations
@@ -31,32 +32,40 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
 from cluster.wire.results import KEY_PREFIX, PER_ATTRIBUTE, STATE_NOTICES, fact_attributes, per_text, reserved_names
 
 REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
-"""Kinds of results that share a replacing key with another kind."""
+"""Maps a result type to the type whose retained publication it replaces."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class ResultLimits(NamedTuple):
-    """attributes, string_bytes: of a publication. forget_ms: `folding.forget_s`. valid_ms_max: `valid.for_s_max`."""
+    """The configured limits that apply to a condition's results."""
 
     filters: FilterLimits
     attributes: int
+    """Maximum number of attributes in a publication."""
     string_bytes: int
+    """Maximum size of a string attribute."""
     forget_ms: int
+    """The idle time after which a rule evicts a key (`folding.forget_s`)."""
     valid_ms_max: int
+    """Maximum time to live of a retained publication (`valid.for_s_max`)."""
 
 
 class ResultPublication(NamedTuple):
-    """key: its replacing key, "" for none. valid_for_ms: 0 if it is not kept for later subscribers."""
+    """A condition's result, ready to publish."""
 
     payload: bytes
     key: str
+    """The replacing key, or "" for none."""
     valid_for_ms: int
+    """The time to live, or 0 if the publication is not retained."""
 
 
 class ResultWriter:
-    """Writes the results of one condition. Raises FilterError if its rule is beyond the limits."""
+    """Converts one condition's results to publications. The constructor raises FilterError if the rule exceeds a
+    limit.
+    """
 
     def __init__(self, definition: Definition, limits: ResultLimits) -> None:
         self._definition = definition
@@ -65,18 +74,18 @@ class ResultWriter:
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))
-        # A notice has no key, so it goes to the users of all keys. If the definer may see only some values of an
-        # attribute, that would disclose one customer's condition to the others.
+        # A status notice has no key, so it reaches the users of every key. Leave out attributes that the definer's
+        # permission restricts, or the notice would reveal one tenant's condition to the others.
         self._notice_per = [name for name in self._per if name not in _restricted_attributes(definition.receives)]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
-        """Return a result as a publication. payload, accepted_us: of the reading or report that the rule tells."""
+        """Convert a result to a publication. `payload` and `accepted_us` belong to the emitted reading or report."""
         own = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         key = self._replacing_key(facts, own) if valid_for_ms else ""
         keyed = self._key_attributes(facts)
         if self._definition.kind != "shared":
-            take_content(own)  # or MQTT subscribers would get the sensor's payload, without the facts
+            take_content(own)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
             own = keyed | own
         added = fact_attributes(self._definition.name, self._scope, facts)
         if self._per:
@@ -85,14 +94,14 @@ class ResultWriter:
         attributes = dict(islice(kept, max(0, self._limits.attributes - len(added)))) | added
         sound = {name: self._publishable(value) for name, value in attributes.items()}
         if self._per:
-            # The limits of a publication may have cut an attribute of the key short, or left it out.
+            # List only intact key attributes: the publication limits may have truncated or dropped one.
             intact = (name for name in self._per if name in sound and sound[name] == keyed.get(name))
             proven = self._notice_per if facts.what in STATE_NOTICES else intact
             sound[PER_ATTRIBUTE] = self._publishable(per_text(*proven))
         return ResultPublication(_encode(sound), key, valid_for_ms)
 
     def _publishable(self, value: Any) -> Any:
-        """Return a value that matchers take: null for a sum that has overflowed, and text within the limit."""
+        """Make a value publishable: replace a non-finite float with null, and truncate a string to the size limit."""
         if type(value) is float and not math.isfinite(value):
             return None
         if type(value) is str and 4 * len(value) > self._limits.string_bytes:
@@ -100,7 +109,7 @@ class ResultWriter:
         return value
 
     def _key_attributes(self, facts: Facts) -> dict[str, Any]:
-        """Return the key under the names in `per`, so that a report says its station, or the middle of its cell."""
+        """Return the result's key as attributes named after `per`. A grid cell is given as its centre's coordinates."""
         if self._query.per is None or not facts.key:
             return {}
         named: dict[str, Any] = {}
@@ -137,5 +146,5 @@ class ResultWriter:
 
 
 def _restricted_attributes(receives: str) -> frozenset[str]:
-    """Return the attributes that a permission tests. receives: `all`, `none` or a filter."""
+    """Return the attributes that a receive permission (`all`, `none` or a filter) tests."""
     return frozenset() if receives in (UNRESTRICTED, "none") else attributes_of(tree_of_text(receives, WIDEST_LIMITS))

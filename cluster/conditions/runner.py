@@ -1,14 +1,15 @@
-"""The client that runs one condition: it holds a durable subscription with the rule, and publishes what that tells.
+"""The internal client that runs one condition: it subscribes durably with the rule, and publishes the results.
 
-It lives inside a connection point and speaks the frames of the SDK. So the state on disk, the recovery and the move to
-another connection point are those of any durable session. A runner lasts for one connection.
+The runner lives in a connection point and uses the same frames as the SDK. Persistence, recovery and migration
+therefore work as for any durable session. A runner object lasts for one connection.
 
 Each result is published exactly once:
 
-* A result reaches the runner only when it is on disk, together with the state that it follows from.
-* It stays in the session's queue until its publication is acknowledged; after a crash or a move it comes again.
-* Its sequence as a publication is its number, and the publisher's instance is kept with the session. So a result that
-  is published again is a double like that of any publisher, and is left out.
+* The runner receives a result only after it has been persisted together with the rule state that produced it.
+* The result stays in the session's queue until its publication is acknowledged, so it is redelivered after a crash or a
+  migration.
+* The publication's sequence number is the result's number, and the publisher instance is stored with the session. So
+  ordinary publisher deduplication drops a republished result.
 """
 
 from __future__ import annotations
@@ -25,28 +26,28 @@ from cluster.wire import columns, frames
 from cluster.wire.columns import UINT32, UINT64
 
 OF_READINGS, OF_RESULTS = 0, 1
-"""The number of a condition's subscription says what it takes. So that is known of a session from disk."""
+"""Subscription ids that encode a condition's input, raw readings or other results, so a restored session knows it."""
 TIME_BITS: Final = 36
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10
-"""In one Publish frame, as far as the last result does not go over it."""
+"""Target payload size of one Publish frame. The last result in the frame may exceed it."""
 
 
 def new_instance(generation: int, now_us: int) -> int:
-    """Return the publisher's instance for a new session of a condition.
+    """Return the publisher instance id for a new session of a condition.
 
-    The time is in it for subscribers that outlive a cluster's data: they would take the new results for doubles.
+    The id includes the time. Otherwise subscribers that outlive a cluster's data would drop new results as duplicates.
     """
     return generation << TIME_BITS | now_us // 1000 % (1 << TIME_BITS)
 
 
 def generation_of(instance: int) -> int:
-    """Return the generation of the definition for which `new_instance` has made an instance."""
+    """Extract the definition's generation from an id made by `new_instance`."""
     return instance >> TIME_BITS
 
 
 class QueuedResult(NamedTuple):
-    """A result in the session's queue. failure: if it says that the rule has ended, why."""
+    """A result in the session's queue. `failure` is the reason if the result reports that the rule has ended."""
 
     number: int
     position: int
@@ -55,26 +56,27 @@ class QueuedResult(NamedTuple):
 
 
 class ConditionRunner:
-    """Takes the frames of the connection point, and returns those of the condition. Raises FilterError when made.
+    """The client-side state machine of one condition: it consumes server frames and returns client frames.
 
-    report:     what the coordinator is to know of the condition; None before its subscription is answered.
-    _waiting:   results that are not published. _underway: those that are, and are not acknowledged.
-    _following: the sequence that the next publication on this connection must have; None before the first.
+    The constructor raises FilterError if the rule exceeds a limit.
     """
 
     def __init__(self, definition: Definition, limits: ResultLimits, frame_results: int) -> None:
         self.definition = definition
         self.report: ConditionReport | None = None
+        """The status to report to the coordinator; None until the subscription has been answered."""
         self._text = subscription_text(definition)
         self._writer = ResultWriter(definition, limits)
         self._frame_results = min(frame_results, FRAME_RESULTS)
         self._waiting: deque[QueuedResult] = deque()
+        """Results that have not been published yet."""
         self._underway: deque[QueuedResult] = deque()
         self._underway_bytes = self._window = self._window_bytes = 0
         self._following: int | None = None
+        """The sequence number required of the next publication on this connection; None before the first."""
 
     def receive(self, frame: frames.ServerFrame, now_us: int) -> list[frames.ClientFrame]:
-        """Take a frame; return the frames to send in answer."""
+        """Handle a frame from the connection point, and return the frames to send in reply."""
         name, generation = self.definition.name, self.definition.generation
         match frame:
             case frames.Welcome():
@@ -94,8 +96,9 @@ class ConditionRunner:
                 self._window, self._window_bytes = frame.window, frame.window_bytes
                 return [*self._settle(frame.upto), *self._publish()]
             case frames.Ping():
-                # Not Pong, which promises that nothing acknowledged is sent again: after a crash it may be.
-                # Settle also keeps a condition that waits for a slow subscriber from being ended as slow itself.
+                # Reply with Settle, not Pong: Pong promises that acknowledged publications are never resent, but after
+                # a crash they may be. Settle also stops a condition that is blocked by a slow subscriber from being
+                # disconnected as slow itself.
                 return [frames.Settle(b"", b"")]
             case _:
                 pass
@@ -110,18 +113,18 @@ class ConditionRunner:
             strict=True,
         ):
             if facts.what == "restarted" and not (self.definition.restarted and position == 1):
-                # The rule's state could not be restored, and the results that are valid would contradict the new one.
+                # The rule state could not be restored, so the retained results may contradict the fresh state.
                 self.report = ConditionReport(self.definition.name, self.definition.generation, "lost")
             if self.report is not None and self.report.outcome != "running":
                 return
             if not facts.number:
-                continue  # each connection is told again that the rule has ended; the first such result is still queued
+                continue  # "ended" is repeated on every connection, and the original result is still queued
             publication = self._writer.write(facts, payload, frame.runs[run][2], now_us)
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             self._waiting.append(QueuedResult(facts.number, position, publication, failure))
 
     def _publish(self) -> list[frames.ClientFrame]:
-        """Return Publish frames for as many results as there is credit for."""
+        """Return Publish frames for as many waiting results as the flow-control window allows."""
         out: list[frames.ClientFrame] = []
         while batch := self._next_batch():
             payloads = [one.publication.payload for one in batch]
@@ -137,12 +140,13 @@ class ConditionRunner:
                 )
             )
         if self._waiting and not self._underway and self._following not in (None, self._waiting[0].number):
-            # The queue's quota has removed some results. Only a new connection may skip their sequences.
+            # The queue's quota dropped some results. Reconnect, because only a new connection may skip sequence
+            # numbers.
             out.append(frames.Goodbye())
         return out
 
     def _next_batch(self) -> list[QueuedResult]:
-        """Return consecutive results that are valid for the same time, and count them as underway."""
+        """Take the next batch of consecutive results with the same time to live, and mark them as in flight."""
         batch: list[QueuedResult] = []
         batch_bytes = 0
         while self._waiting and len(batch) < self._frame_results and batch_bytes < FRAME_BYTES:
@@ -172,7 +176,7 @@ class ConditionRunner:
             if result.failure is None:
                 position = result.position
             else:
-                # It stays in the queue, so that the failure is reported again after a crash.
+                # Leave this result in the queue, so that the failure is reported again after a crash.
                 self.report = ConditionReport(
                     self.definition.name, self.definition.generation, "failed", result.failure
                 )

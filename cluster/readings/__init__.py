@@ -1,17 +1,24 @@
-"""Sources of publications: files of readings, and readings made up on the spot.
+"""Sources of publications: readers for CSV, JSON Lines and Madrid's air-quality files, and a data generator.
 
-A source is iterated; each item is one publication, a flat map attribute name -> value, ready for `client.publish`.
-Iterating again starts from the beginning with a fresh report; a pipe can be gone through once. No source needs more
-than the standard library, so that it runs on a client's machine. In the order of reading:
+Iterating a source yields one flat dict of attributes per publication, ready for `client.publish`. Each iteration starts
+from the beginning with a new report, but a pipe can be read only once. The readers use only the standard library. See
+docs/reference/input-files.md.
 
-    source.py, values.py    what all sources have in common: the report, and what an attribute may hold
-    formats.py              which source a path is
-    contents.py             the text of a file or pipe, in whatever encoding
-    json_lines.py           one object a line
-    tabular.py              tables: table_form.py looks at one and decides, cells.py types columns, rows.py splits rows
-    madrid.py, generator.py the city's files, and a city that does not exist
-    times.py, ordering.py   when readings were taken, and the oldest first
-    reading.py, limits.py   a publication as station, quantity, value and time; the limit values that it is held against
+    source        the source interface and its report
+    values        validates and flattens attribute values
+    formats       opens a path with the right reader
+    contents      decompresses and decodes a file or pipe
+    json_lines    reads JSON Lines
+    tabular       reads CSV
+    table_form    detects a CSV file's separator, header and decimal mark
+    cells         infers column types and parses cells
+    rows          splits CSV text into rows
+    madrid        reads Madrid's air-quality files
+    generator     generates synthetic air-quality readings
+    times         parses timestamps
+    ordering      sorts readings by time
+    reading       extracts (station, quantity, value, time) from a publication
+    limits        loads air-quality limit values
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Reads the cells of a table's column: as numbers, as true and false, or as text.
+"""Infers the type of a CSV column (number, bool or text), and parses its cells.
 
-The whole column decides how one of its cells is read: `1103` beside `0002` is a code, `12e3` beside `a4cf12d07e11` is
-the name of a device, and `1,234` beside `78,1` is a number a little above one. `Evidence` counts what the cells look
-like, `kind_of` decides what the column holds, and a `Column` then reads the cells.
+The type depends on the whole column: `1103` next to `0002` is a code, `12e3` next to `a4cf12d07e11` is a device name,
+and `1,234` next to `78,1` is 1.234. `Evidence` counts the cells' *shapes* (lexical forms), `kind_of` infers the type
+from the counts, and `Column` parses the cells.
 """
 
 from __future__ import annotations
@@ -21,23 +21,21 @@ from cluster.readings.values import INTEGER_MAX, INTEGER_MIN, is_unicode
 MISSING: Final = frozenset(
     "- -- --- n/a na #n/a n.a. nan null none nil missing n/d nd s/d #div/0! #null! #value!".split()  # noqa: SIM905
 )
-"""Words that stand for no value in a column of numbers, in small letters."""
+"""Lower-case placeholders that mean "no value" in a numeric column."""
 
 KNOWN_MAX: Final = 200_000
-"""How many different cells are remembered, of all columns together."""
+"""Maximum number of distinct cells that are cached, across all columns."""
 
 MANY: Final = 256
-"""From so many new cells on, it pays to check first whether all of them are plain numbers."""
+"""With more new cells than this, first try a bulk check that all of them are plain numbers."""
 
 KNOWN_LENGTH: Final = 64
-"""Cells up to so many characters are remembered; longer ones only if they do not fit their column."""
+"""Maximum length of a cached cell. Longer cells are cached only if they do not match their column's type."""
 
 NUMBER_LENGTH: Final = 400
-"""Longer cells are text: no number that fits needs as many digits, and int() of them takes quadratic time."""
+"""Longer cells are treated as text: no valid number has so many digits, and int() would take quadratic time."""
 
-_MARKS = (
-    "\u00a0\u202f\u2009'\u2019"  # between thousands, besides comma and point: no-break and thin spaces, apostrophes
-)
+_MARKS = "\u00a0\u202f\u2009'\u2019"  # thousands separators other than comma and point
 _GROUP = f"[{_MARKS}]"
 _SHAPE = re.compile(
     rf"""
@@ -68,7 +66,7 @@ _GROUPED = re.compile(rf"[+-]?\d{{1,3}}(?P<mark>[.,{_MARKS}])\d{{3}}(?:(?P=mark)
 
 
 class ColumnKind(enum.Enum):
-    """What a column holds."""
+    """The inferred type of a CSV column."""
 
     NUMBER = "numbers"
     TRUTH = "true and false"
@@ -77,18 +75,15 @@ class ColumnKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Odd:
-    """A cell that cannot be read as its column's kind.
-
-    text:    the cell.
-    reason:  why, as `is text in a column of numbers`; empty for a cell without contents.
-    value:   what is published for it; None is nothing.
-    refused: whether the whole row cannot be used.
-    """
+    """A cell that cannot be parsed as its column's type."""
 
     text: str = ""
     reason: str = ""
+    """The problem, such as `is text in a column of numbers`; "" for an empty cell."""
     value: str | None = None
+    """The value to publish instead, or None to omit the attribute."""
     refused: bool = False
+    """Whether the whole row must be rejected."""
 
 
 EMPTY: Final = Odd()
@@ -96,19 +91,20 @@ IS_NAME: Final = "is the column's name"
 
 
 class Evidence:
-    """What the cells of a column look like. counts: shape -> different cells; first: shape -> (line, cell)."""
+    """Counts the shapes of one column's cells, for type inference. `columns` is the table's width."""
 
     __slots__ = ("_known", "_seen", "counts", "first")
 
     def __init__(self, columns: int = 1) -> None:
-        """columns: how many the table has."""
         self._known = KNOWN_MAX // columns
         self.counts: dict[str, int] = {}
+        """The number of distinct cells of each shape."""
         self.first: dict[str, tuple[int, str]] = {}
+        """The line number and text of the first cell of each shape."""
         self._seen: set[str] = set()
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
-        """Look at further cells, each with its line."""
+        """Count more cells of the column. `lines` has their line numbers."""
         new = set(cells) - self._seen
         if not new:
             return
@@ -130,12 +126,12 @@ class Evidence:
             counts[shape] += 1
 
     def any(self, *shapes: str) -> int:
-        """Return how many different cells have one of the shapes."""
+        """Return the number of distinct cells that have any of these shapes."""
         return sum(self.counts.get(shape, 0) for shape in shapes)
 
 
 def _plain_shape(cells: set[str]) -> str:
-    """Return the shape `whole` or `point` if all cells are plain numbers that can be read in one way; else ""."""
+    """Return the shape `whole` or `point` if all cells are plain, unambiguous numbers, and "" otherwise."""
     text = "\n".join(cells)
     if not text.isascii() or text.encode().translate(None, b"0123456789.-\n") or _PADDED.search("\n" + text):
         return ""
@@ -149,13 +145,12 @@ def _plain_shape(cells: set[str]) -> str:
 
 
 def _typed(cell: str) -> str:
-    """Return a number with other characters for minus and digits, such as wide ones, turned into ASCII's."""
+    """Convert full-width digits and signs, and the Unicode minus, to ASCII."""
     return cell if cell.isascii() else cell.translate(_WIDE)
 
 
 def shape_of(cell: str) -> str:
-    """Return what a cell looks like: the name of a group of _SHAPE, or one of `empty`, `missing`, `huge`, `word` and
-    `mixed`, which is text with digits in it."""
+    """Classify a cell: a group name of _SHAPE, `empty`, `missing`, `huge`, `word`, or `mixed` (text with digits)."""
     if cell.isdecimal() and cell[0] != "0" and len(cell) < 19 and cell.isascii():
         return "whole"
     cell = cell.strip()
@@ -183,10 +178,10 @@ CODES = ("padded", "code", "huge")
 
 
 def kind_of(evidence: Evidence) -> ColumnKind:
-    """Return what a column holds.
+    """Infer a column's type from the shapes of its cells.
 
-    Whole numbers are text if a code such as `0002` stands in the column, or at least as many words as numbers. A column
-    with decimals holds numbers, even if some cells have words instead, as `fault` while a sensor is out of order.
+    A column of integers is text if it contains a code such as `0002`, or at least as many words as numbers. A column
+    with decimals is numeric even if some cells are words, such as `fault` from a broken sensor.
     """
     numbers = evidence.any(*NUMBERS)
     words, truths, mixed = evidence.any("word"), evidence.any("truth"), evidence.any("mixed", "measured")
@@ -200,26 +195,28 @@ def kind_of(evidence: Evidence) -> ColumnKind:
 
 
 class Column(dict[str, Value | Odd]):
-    """Reads a column's cells: cell -> value; remembers those that it has read.
+    """Parses the cells of one CSV column. As a dict, it caches the value of each cell text.
 
-    decimal: `.` or `,`, or both where cells of both kinds stand in the column and none is in doubt.
-    odd:     the cells among those remembered that gave an Odd; gaps: those that are empty.
+    Args:
+        decimal: The decimal mark: `.`, `,`, or both if the column mixes them unambiguously.
+        columns: The table's width. The columns share the cache capacity equally.
     """
 
     def __init__(self, name: str, kind: ColumnKind, decimal: str = ".", columns: int = 1) -> None:
-        """columns: how many the table has."""
         super().__init__()
         self._known = KNOWN_MAX // columns
-        self._held = 0  # characters of the cells that are remembered
-        self._many = False  # whether there are more different cells than can be remembered
+        self._held = 0  # total characters in the cached cells
+        self._many = False  # whether the cache has overflowed
         self.name = name
         self.kind = kind
         self.decimal = decimal
         self.odd: set[str] = set()
+        """The cached cells that are not empty and do not match the column's type."""
         self.gaps: set[str] = set()
+        """The cached cells that are empty."""
 
     def forget(self) -> None:
-        """Forget all cells, if they are too many."""
+        """Clear the cache if it has grown beyond its limit."""
         if len(self) > self._known or self._held > self._known * KNOWN_LENGTH:
             self._held = 0
             self._many = True
@@ -228,12 +225,12 @@ class Column(dict[str, Value | Odd]):
             self.gaps.clear()
 
     def read(self, cells: Sequence[str]) -> list[Value | Odd]:
-        """Return the cells' values; EMPTY and other Odds among them."""
+        """Parse a batch of cells. Empty cells give EMPTY, and invalid ones an Odd."""
         plain = self._read_plain(cells) if self._many else None
         return list(map(self.__getitem__, cells)) if plain is None else plain
 
     def _read_plain(self, cells: Sequence[str]) -> list[Value | Odd] | None:
-        """Return the values of cells that are all there and plainly written; None where a look at each is needed."""
+        """Parse a batch in bulk, bypassing the cache. Return None if any cell is empty or needs individual handling."""
         text = "\n".join(cells)
         if not text.isascii() or self.kind is ColumnKind.TRUTH:
             return None
@@ -267,7 +264,7 @@ class Column(dict[str, Value | Odd]):
         if not text.isascii() and not is_unicode(text):
             return Odd(text, "is not UTF-8", refused=True)
         if text == self.name:
-            return Odd(text, IS_NAME, text)  # this may be the line of names once more
+            return Odd(text, IS_NAME, text)  # the row may be a repeated header
         if self.kind is ColumnKind.TEXT:
             return text
         lower = text.lower()
@@ -281,7 +278,7 @@ class Column(dict[str, Value | Odd]):
 
 
 def number_of(text: str, decimal: str) -> Value | Odd:
-    """Return the number that a cell of a column of numbers spells."""
+    """Parse a cell of a numeric column with the given decimal mark. Return an Odd if it is not a valid number."""
     plain = text
     if decimal != "." or not text.isascii() or "," in text or "'" in text:
         plain = _typed(text)
@@ -307,6 +304,6 @@ def number_of(text: str, decimal: str) -> Value | Odd:
 
 
 def _is_padded(text: str) -> bool:
-    """Tell whether it is a whole number with zeros before it, which is a code: `007`."""
+    """Return whether the text is an integer with leading zeros, such as `007`, which is treated as a code."""
     digits = text.lstrip("+-")
     return len(digits) > 1 and digits[0] == "0" and digits.isdecimal()

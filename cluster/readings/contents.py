@@ -1,7 +1,7 @@
-"""The text of a file or a pipe, as people save it: plain or gzipped, in UTF-8, UTF-16 or Windows-1252.
+"""Reads the text of a file or pipe: plain or gzipped, in UTF-8, UTF-16 or Windows-1252.
 
-A file can be looked at before it is read: `first_part` gives up to LOOK_BYTES of it, or of a pipe PIPE_BYTES, or what
-has come until the pipe was silent for PIPE_SILENCE_S. `blocks` then gives all of it, line by line but in large pieces.
+`first_part` returns a sample for format detection: up to SAMPLE_BYTES of a file, or up to PIPE_BYTES of a pipe (less if
+the pipe is idle for PIPE_SILENCE_S). `blocks` then streams the whole text in blocks of complete lines.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from typing import IO, Final, cast
 from cluster.readings.source import DAMAGED, ReadingsError, open_binary, size_bytes
 
 LINE_BYTES_MAX = 1 << 20
-"""Longer lines are refused without being held; the default limit of a frame is as much."""
+"""Longer lines are rejected without being buffered. This equals the default frame size limit."""
 
 LOOK_BYTES: Final = 8 << 20
-"""Of a file, unpacked, that decides about its form. Less than a second of work; what differs further on is reported."""
+"""Uncompressed bytes sampled to detect a file's format (under a second of work). Later mismatches are reported."""
 
 PIPE_BYTES: Final = 1 << 20
 PIPE_SILENCE_S: Final = 1.0
@@ -36,19 +36,20 @@ _GZIP = b"\x1f\x8b"
 _ZIP = b"PK\x03\x04"
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins as UTF-16's mark does
+    (codecs.BOM_UTF32_LE, "utf-32"),  # test before UTF-16, whose byte order mark is a prefix of this one
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _LINE_END = re.compile(r"\r\n|\r|\n")
 _WESTERN = re.compile(r"[A-Za-z\d\s\"'(/.,;\t|-][À-ÖØ-öø-þŒœŠšŽžŸ]{1,2}(?![À-þ])|[°µ²³·¹ºª€£§«»¿¡–—‘’“”…½¼¾±×\xa0]")
-"""How signs beyond ASCII stand in Western European text: one or two letters within a word, or a sign of its own."""
+"""Matches non-ASCII characters as used in Western European text: one or two letters in a word, or a common symbol."""
 
 
 class Contents:
-    """What is at a path; `-` is standard input. A pipe can be gone through once.
+    """The contents of a file or pipe; the path `-` is standard input. A pipe can be read only once.
 
-    Raises: ReadingsError where there is nothing to be read.
+    Raises:
+        ReadingsError: The path cannot be opened.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -79,11 +80,11 @@ class Contents:
                 if b"\n" in first and _silent(raw):
                     break
         except DAMAGED:
-            pass  # told when the contents are gone through
+            pass  # reported later, when the contents are read
         self._first = bytes(first)
 
     def first_part(self) -> bytes:
-        """Return the part that is looked at before anything is read. It may end within a line or a character."""
+        """Return the initial bytes used for format detection. They may end in the middle of a line or character."""
         if self.pipe:
             return self._first
         contents, disk = open_binary(self.path)
@@ -98,7 +99,7 @@ class Contents:
         return bytes(found)
 
     def blocks(self, encoding: str) -> Blocks:
-        """Return all of the text from the beginning. Raises ReadingsError for a pipe that was gone through."""
+        """Stream the whole text from the beginning. Raises ReadingsError for a pipe that has already been read."""
         if not self.pipe:
             contents, disk = open_binary(self.path)
             return Blocks(contents, disk, self._size, encoding)
@@ -109,16 +110,16 @@ class Contents:
 
 
 class Blocks:
-    """Text in blocks of whole lines; close it after use.
+    """An iterator over decoded text in blocks of complete lines. Use it as a context manager.
 
-    Bytes that are not of the encoding become lone surrogates, which no attribute can hold.
-    too_long: numbers, from 1, of the lines over LINE_BYTES_MAX so far; each is given as an empty line.
+    Invalid UTF-8 bytes become lone surrogates, so attribute validation rejects them later.
     """
 
     def __init__(
         self, contents: IO[bytes], disk: IO[bytes] | None, size: int, encoding: str, first: bytes = b""
     ) -> None:
         self.too_long: set[int] = set()
+        """The 1-based numbers of the lines so far that exceed LINE_BYTES_MAX. Each is yielded as an empty line."""
         self._contents = contents
         self._disk = disk
         self._size = size
@@ -137,15 +138,15 @@ class Blocks:
 
     @property
     def fraction(self) -> float:
-        """How far the reading has come in the file, 0 to 1; of a pipe 0."""
+        """The fraction of the file read so far, from 0 to 1. Always 0 for a pipe."""
         return 0.0 if self._disk is None or self._disk.closed else min(1.0, self._disk.tell() / self._size)
 
     def __iter__(self) -> Iterator[str]:
-        """Yield blocks; each ends with a line's end, the last one maybe without. Raises one of DAMAGED."""
-        pieces: list[str] = []  # of the line that has begun
+        """Yield blocks that end at a line break, except perhaps the last. A corrupt file raises one of DAMAGED."""
+        pieces: list[str] = []  # fragments of the current, incomplete line
         length = 0
-        skipping = False  # that line is too long: what comes of it is not held
-        line = 1  # its number
+        skipping = False  # the current line is too long, so discard the rest of it
+        line = 1  # number of the current line
         for chunk in self._chunks():
             text = self._decoder.decode(chunk, not chunk)
             end = text.rfind("\n") + 1 or text.rfind("\r", 0, max(0, len(text) - 1)) + 1 if chunk else len(text)
@@ -169,7 +170,7 @@ class Blocks:
             pieces, length, skipping = [text[end:]], len(text) - end, False
 
     def _chunks(self) -> Iterator[bytes]:
-        """Yield the bytes as they come; nothing at the end, once."""
+        """Yield the raw byte chunks, then b"" once to mark the end."""
         if self._first:
             yield self._first
         while chunk := _read(self._contents, BLOCK_BYTES):
@@ -178,8 +179,8 @@ class Blocks:
 
 
 def _is_too_long(pieces: list[str], head: str) -> bool:
-    """Tell whether the line that the pieces begin and `head` ends takes more than LINE_BYTES_MAX."""
-    if sum(map(len, pieces)) + len(head) <= LINE_BYTES_MAX // 4:  # of which no character takes more than 4
+    """Return whether the line that starts with `pieces` and ends in `head` exceeds LINE_BYTES_MAX."""
+    if sum(map(len, pieces)) + len(head) <= LINE_BYTES_MAX // 4:  # a character is at most 4 bytes in UTF-8
         return False
     end = _LINE_END.search(head)
     line = "".join((*pieces, head[: end.end()] if end else head))
@@ -187,10 +188,12 @@ def _is_too_long(pieces: list[str], head: str) -> bool:
 
 
 def encoding_of(first: bytes) -> str:
-    """Return the encoding of a text that begins so: by its mark, by what it would hold, UTF-8 where in doubt.
+    """Detect a text's encoding from its first bytes, by byte order mark or by content. The default is UTF-8.
 
-    Windows-1252 is taken where no letter beyond ASCII is UTF-8 and each stands as in a Western European word.
-    Raises: ReadingsError for a ZIP file, which a workbook is.
+    Windows-1252 is chosen only if the sample has no UTF-8 sequences and its non-ASCII bytes look Western European.
+
+    Raises:
+        ReadingsError: The data is a ZIP file, such as an Excel workbook.
     """
     if first.startswith(_ZIP):
         raise ReadingsError("this is a workbook or another ZIP file; save the sheet as CSV")
@@ -207,7 +210,7 @@ def encoding_of(first: bytes) -> str:
         return "utf-8"
     except UnicodeDecodeError:
         pass
-    if re.search(rb"[\xc3-\xf4][\x80-\xbf]", first):  # some of it is UTF-8: single lines are damaged
+    if re.search(rb"[\xc3-\xf4][\x80-\xbf]", first):  # partly valid UTF-8: assume that only some lines are corrupt
         return "utf-8"
     try:
         text = first.decode("cp1252")
@@ -219,7 +222,7 @@ def encoding_of(first: bytes) -> str:
 
 
 def blocks_of(text: str) -> Iterator[str]:
-    """Yield a text in blocks of whole lines, since `lines_of` takes four times the memory of what it is given."""
+    """Split a text into blocks of complete lines, because `lines_of` needs four times the memory of its input."""
     start = 0
     while start < len(text):
         end = text.find("\n", start + BLOCK_BYTES) + 1 or len(text)
@@ -228,12 +231,12 @@ def blocks_of(text: str) -> Iterator[str]:
 
 
 def lines_of(block: str) -> io.StringIO:
-    """Return a block's lines, which end at \\n, \\r\\n or \\r, with their ends."""
+    """Return an iterator over a block's lines, including their endings (LF, CRLF or CR)."""
     return io.StringIO(block, newline="")
 
 
 def _read(stream: IO[bytes], size: int) -> bytes:
-    """Return the bytes that are there, waiting for at least one; b"" at the end."""
+    """Read up to `size` available bytes, blocking until there is at least one. Return b"" at the end of the stream."""
     read = getattr(stream, "read1", stream.read)
     return cast("bytes", read(size))
 
@@ -247,7 +250,7 @@ def _is_pipe(path: Path) -> bool:
 
 
 def _silent(stream: IO[bytes]) -> bool:
-    """Tell whether a stream stays silent for PIPE_SILENCE_S; False for one that cannot be waited for."""
+    """Return whether no data arrives within PIPE_SILENCE_S. A stream that does not support `select` gives False."""
     try:
         return not select.select([stream.fileno()], [], [], PIPE_SILENCE_S)[0]
     except (OSError, ValueError):

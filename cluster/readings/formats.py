@@ -1,4 +1,4 @@
-"""Open a path as a source of publications, in the format asked for or in the one it looks like."""
+"""Opens a path as a source of publications, in a given or detected format."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ FORMATS = ("madrid", "csv", "jsonl")
 
 
 def open_readings(path: str | Path, format: str | None = None, table: TableOptions | None = None) -> Readings:
-    """Return the readings at a path, plain or gzipped; `-` is standard input.
+    """Open a file or folder of readings, plain or gzipped. The path `-` is standard input.
 
-    format: one of FORMATS; None takes a folder for Madrid's, and a file for what its name ends in.
-    table:  how a CSV file is to be read, as far as it is told.
-    Raises: ReadingsError if the path is missing, not in that format, or its name does not tell the format.
+    Args:
+        format: One of FORMATS. By default a folder is read as Madrid's data, and a file by its extension.
+        table: Overrides for the detection of a CSV file's format.
+
+    Raises:
+        ReadingsError: The path does not exist or is not in that format, or the format cannot be detected.
     """
     path = Path(path)
     if str(path) != STDIN and not path.exists():
@@ -51,7 +54,7 @@ def _guess(path: Path) -> str:
 
 
 def _begins_with(path: Path) -> bytes:
-    """Return the first bytes, which stay to be read."""
+    """Return the first 64 bytes without consuming them."""
     if str(path) == STDIN:
         stdin = sys.stdin.buffer
         if isinstance(stdin, io.BufferedReader):

@@ -1,13 +1,12 @@
-"""Plausible readings of a city that does not exist, so that demo, tests and benchmarks run anywhere.
+"""Generates plausible air-quality readings for a fictional city, so that demos, tests and benchmarks need no data
+files.
 
-Laro is a harbour city with 24 stations. Each hour every station measures what its kind measures; a publication has
-the shape of Madrid's (madrid.py), with `temperature` (°C) and `humidity` (%) besides the gases and dusts (µg/m³; CO
-in mg/m³).
+The harbour city of Laro has 24 stations, which report hourly. Publications have the same attributes as Madrid's
+(`madrid.py`), plus `temperature` (°C) and `humidity` (%). Pollutants are in µg/m³, and CO in mg/m³.
 
-What makes them plausible: daily cycles (two rush hours for NO, NO2 and CO; ozone high on warm afternoons and eaten by
-NO), working days against weekends, seasons, a wind that all stations share and that thins everything out, rain
-that washes dust down, and noise that remembers the hours before (first-order autoregression), each station its own.
-Same seed, same readings, on every machine: random.Random and plain arithmetic only.
+The model includes daily cycles (two rush hours for NO, NO2 and CO; ozone that peaks on warm afternoons and is depleted
+by NO), weekends, seasons, a city-wide wind that dilutes pollutants, rain that washes out particulates, and first-order
+autoregressive noise per station. A seed gives the same readings on every platform.
 """
 
 from __future__ import annotations
@@ -20,9 +19,9 @@ from dataclasses import dataclass
 from cluster.readings.source import Publication, ReadingsReport
 
 START = 1_735_689_600
-"""2025-01-01 00:00 UTC, a Wednesday; Laro's clock is UTC."""
+"""2025-01-01 00:00 UTC, a Wednesday. The fictional city's time zone is UTC."""
 
-_TRAFFIC, _BACKGROUND, _SUBURB = "UT", "UF", "S"  # the codes of Madrid, so that the same filters fit both
+_TRAFFIC, _BACKGROUND, _SUBURB = "UT", "UF", "S"  # Madrid's station type codes, so the same filters work on both
 
 _STATIONS = (
     ("Plaza del Faro", _TRAFFIC, 0.002, -0.004, 6),
@@ -50,7 +49,7 @@ _STATIONS = (
     ("Reservoir", _SUBURB, 0.075, 0.008, 251),
     ("West Beach", _SUBURB, -0.003, -0.061, 2),
 )
-_LATITUDE, _LONGITUDE = 41.35, 2.25  # the old lighthouse, somewhere off a coast
+_LATITUDE, _LONGITUDE = 41.35, 2.25  # an arbitrary point off a coast
 
 _DUST = ("pm10", "pm25")
 _MEASURES = {
@@ -60,12 +59,12 @@ _MEASURES = {
 }
 READINGS_AN_HOUR = sum(len(_MEASURES[kind]) for _, kind, *_ in _STATIONS)
 _EMISSION = {_TRAFFIC: 1.0, _BACKGROUND: 0.55, _SUBURB: 0.18}
-_MEMORY = 0.85  # how much of an hour's deviation is left after another hour
+_MEMORY = 0.85  # autocorrelation of the noise from one hour to the next
 
 
 @dataclass(slots=True)
 class _Series:
-    """One quantity at one station, with its noise of the last hour."""
+    """The time series of one quantity at one station, with the previous hour's noise."""
 
     shared: Publication
     quantity: str
@@ -76,24 +75,24 @@ class _Series:
 
 @dataclass(slots=True)
 class _Weather:
-    """The city's weather now. wind: m/s; rain: mm/h; anomaly: °C above the season's mean."""
+    """The simulated city's current weather."""
 
     wind: float
+    """Wind speed in m/s."""
     rain: float
+    """Rainfall in mm/h."""
     anomaly: float
+    """Temperature in °C above the seasonal mean."""
 
 
 def last_year(now: float) -> CityGenerator:
-    """Return a year of readings that ends with the last full hour. now: seconds since 1970 UTC."""
+    """Return a year of readings that ends at the last full hour before `now` (Unix time)."""
     hours = 365 * 24
     return CityGenerator(hours * READINGS_AN_HOUR, start=int(now // 3600 - hours + 1) * 3600)
 
 
 class CityGenerator:
-    """Readings of Laro, hour by hour, `count` in all.
-
-    count:   0 or more. seed: any integer. start: seconds since 1970 UTC, the end of the first hour.
-    """
+    """A source of `count` synthetic hourly readings. `start` is the Unix time at which the first hour ends."""
 
     def __init__(self, count: int = 100_000, *, seed: int = 1, start: int = START) -> None:
         if count < 0:
@@ -162,7 +161,7 @@ def _move_weather(weather: _Weather, rng: random.Random) -> None:
 
 @dataclass(slots=True)
 class _Cycle:
-    """What the clock and the calendar make of this hour. traffic: 0 to 1; sun: 0 to 1; temperature: °C at sea level."""
+    """The city-wide conditions in one hour: traffic and sunshine from 0 to 1, and sea-level temperature in °C."""
 
     traffic: float
     sun: float
@@ -190,7 +189,7 @@ def _cycle(time: int, weather: _Weather) -> _Cycle:
 
 
 def _measure(one: _Series, cycle: _Cycle, weather: _Weather, rng: random.Random) -> float:
-    """Return the hour's value and move the series' noise on."""
+    """Advance the series' noise by one hour, and return the measured value."""
     noise = one.noise = _MEMORY * one.noise + rng.gauss(0, 0.16)
     spread = math.exp(noise)
     load = one.emission * cycle.traffic * cycle.dilution

@@ -1,6 +1,6 @@
-"""Publications from JSON lines, plain or gzipped; a line that cannot be used is reported, not fatal.
+"""Reads publications from JSON Lines, plain or gzipped. Invalid lines are reported and skipped.
 
-One object a line; nested ones are flattened with `.`. Lists are left out, and that is noted.
+Nested objects are flattened into dotted names. Lists are omitted, with a note in the report.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cluster.readings.values import ValueRefused, flatten
 
 
 class JsonLinesFile:
-    """A file of JSON objects, one a line. Raises ReadingsError for one that is a list, or spread over lines."""
+    """A source that reads one JSON object per line. Raises ReadingsError for a JSON array or pretty-printed JSON."""
 
     def __init__(self, path: str | Path) -> None:
         self._contents = Contents(path)
@@ -34,7 +34,7 @@ class JsonLinesFile:
 
     @property
     def once(self) -> bool:
-        """Whether the file can be read only once, as it comes from a pipe."""
+        """Whether the source is a pipe, which can be read only once."""
         return self._contents.pipe
 
     def __iter__(self) -> Iterator[Publication]:
@@ -73,9 +73,10 @@ class JsonLinesFile:
 
 
 def parse_json_line(line: bytes | str, lists: list[str] | None = None) -> Publication:
-    """Return the publication that a line of JSON spells. Raises ValueRefused, which says what is wrong.
+    """Parse one line of JSON into a publication. Raises ValueRefused with the reason if it is invalid.
 
-    lists: gets the names of the attributes that are left out since they are lists; None refuses such a line.
+    Args:
+        lists: Receives the names of list attributes, which are omitted. If None, a list is an error.
     """
     try:
         value = json.loads(line, parse_constant=_refuse_constant)
@@ -85,7 +86,7 @@ def parse_json_line(line: bytes | str, lists: list[str] | None = None) -> Public
         raise ValueRefused("not UTF-8") from error
     except json.JSONDecodeError as error:
         raise ValueRefused(f"not JSON: {error.msg} at character {error.pos + 1}") from error
-    except (ValueError, RecursionError) as error:  # more digits than int() takes; nesting without end
+    except (ValueError, RecursionError) as error:  # too many digits for int(), or nesting too deep
         raise ValueRefused(f"not usable: {error}") from error
     if not isinstance(value, dict):
         raise ValueRefused("not a JSON object")

@@ -1,13 +1,12 @@
-"""The limit values that readings are held against: YAML -> checked, typed settings. `configs/limits.yaml` is the list.
+"""Loads and validates air-quality limit values from YAML. The default list is `configs/limits.yaml`.
 
-A mean counts as an exceedance when it lies above the value, not at it. What a mean is taken over:
+A mean exceeds a limit only if it is strictly greater. The averaging periods follow Directive 2008/50/EC, annexes VII
+and XI:
 
-    hour          a clock hour of UTC
-    eight_hours   the day's highest running mean of eight hours; each belongs to the day on which it ends
-    day           a day of the time zone, midnight to midnight
-    year          a calendar year of the time zone
-
-Source of these: Directive 2008/50/EC, annexes VII and XI.
+    hour          a clock hour in UTC
+    eight_hours   the day's highest running eight-hour mean; each mean belongs to the day on which it ends
+    day           a local calendar day
+    year          a local calendar year
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ Name = Annotated[str, Meta(min_length=1, max_length=100)]
 
 ROOT = Path(__file__).parents[2]
 DEFAULT_PATHS = (ROOT / "kittiwake" / "configs" / "limits.yaml", ROOT / "configs" / "limits.yaml")
-"""Where the list lies: in the installed package, or in the repository."""
+"""Locations of the default limit values: in the installed package, and in a source checkout."""
 
 
 class Coverage(Settings, frozen=True):
-    """The share of hours with a value that a mean needs to count; below it, it is left out or marked incomplete."""
+    """The minimum fraction of hours with data that a mean needs. Other means are omitted or marked incomplete."""
 
     eight_hours: Share = 0.75
     day: Share = 0.75
@@ -39,35 +38,33 @@ class Coverage(Settings, frozen=True):
 
 
 class Limit(Settings, frozen=True):
-    """One value.
-
-    name:        unique; what tables and the report call it.
-    set:         the list that it belongs to, "EU 2008" say.
-    unit:        of `value` and of the readings; nothing is converted.
-    allowed:     exceedances a calendar year that are still within the limit (days for eight_hours).
-    consecutive: so many hours in a row make one exceedance; 1 but for alert thresholds.
-    """
+    """An air-quality limit value for one quantity and averaging period."""
 
     name: Name
+    """The unique name shown in tables and reports."""
     set: Name
+    """The regulation or guideline that the limit belongs to, such as "EU 2008"."""
     quantity: Name
     averaging: Averaging
     value: Annotated[float, Meta(gt=0)]
     unit: Name
+    """The unit of both `value` and the readings. Units are not converted."""
     allowed: Annotated[int, Meta(ge=0)] = 0
+    """The number of exceedances permitted per calendar year (days, for eight_hours)."""
     consecutive: Annotated[int, Meta(ge=1, le=24)] = 1
+    """The number of consecutive hours that count as one exceedance; above 1 only for alert thresholds."""
     note: str = ""
 
 
 class Limits(Settings, frozen=True):
-    """A whole list."""
+    """The contents of a file of air-quality limit values."""
 
     coverage: Coverage = Coverage()
     limits: tuple[Limit, ...] = ()
 
 
 def limits_from(document: object, source: str, lines: Lines | None = None) -> Limits:
-    """Return the limits that a parsed document holds. Raises ConfigError, which names the source and the key."""
+    """Validate a parsed YAML document of limit values. Raises ConfigError, which names the source and the key."""
     found = settings_from(document, Limits, source, lines)
     names: set[str] = set()
     for place, limit in enumerate(found.limits):
@@ -85,7 +82,7 @@ def limits_from(document: object, source: str, lines: Lines | None = None) -> Li
 
 
 def load_limits(path: str | Path | None = None) -> Limits:
-    """Read a list of limits; None: the one that comes with Kittiwake. Raises ConfigError."""
+    """Load limit values from a YAML file, by default the bundled one. Raises ConfigError."""
     if path is None:
         path = next((each for each in DEFAULT_PATHS if each.is_file()), DEFAULT_PATHS[-1])
     lines = read_lines(path)

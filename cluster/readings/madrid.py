@@ -1,30 +1,24 @@
-"""The city of Madrid's hourly air-quality files.
+"""Reads the city of Madrid's hourly air-quality files.
 
-Promise: every value flagged `V` becomes one publication, in time order over the whole folder; everything else is
-counted, and each row that gave nothing is reported with its file, line and reason.
+Every value flagged `V` (valid) becomes one publication, in time order across the folder. Other values are counted, and
+each row that yields nothing is reported with its file, line and reason. Units are listed in QUANTITIES.
 
     {"station": "Pza. de Espana", "station_id": 4, "station_type": "UT", "lat": 40.423853, "lon": -3.712247,
      "altitude": 635, "time": 1483228800, "quantity": "no2", "no2": 45.0}
 
-A folder holds `estaciones.csv` (the stations) and files of readings, one a month, under any name; each is known by
-its header, and each may be gzipped. A row of readings is a station, a magnitude and a day, with 24 values
-`H01`..`H24` and their flags `V01`..`V24`. Files are taken by the first day in them, since `abr` (April) sorts before
-`ene` (January); within a file the rows, which stand station by station, are turned into time order. A file's lines
-are held while it is read (a month: 1.7 MB), never more than one file's.
+Files. A folder has `estaciones.csv` (the stations) and one data file per month, recognised by its header and optionally
+gzipped. A data row has a station, a magnitude (quantity code), a day, 24 values `H01`..`H24` and their flags
+`V01`..`V24`. Files are ordered by their first day, because their Spanish month names do not sort chronologically. One
+file at a time (about 1.7 MB) is held in memory, to reorder its rows by time.
 
-Stations. Degrees, minutes, seconds; `O` (oeste) is west. The seconds' mark comes as `''`, as `"` or as `'`, with
-a decimal comma or none. `station_type` is the city's code: UT urban traffic, UF urban background, S suburban.
-lat and lon are rounded to six digits (0.1 m); altitude is in metres.
+Stations. Coordinates are in degrees, minutes and seconds; `O` (oeste) is west. The seconds mark may be `''`, `"` or
+`'`. `station_type` is UT (urban traffic), UF (urban background) or S (suburban). `lat` and `lon` are rounded to six
+decimals (0.1 m), and `altitude` is in metres.
 
-Time. `time` is the end of the hour over which the value was measured, in whole seconds since 1970 UTC: a number, so
-that `time between a and b` is a range for the index. `H01` ends at 01:00, `H24` at midnight. The files do not say which
-clock; they follow Madrid's civil one: the morning peak of NO stays at H09 on the working days after 26 March 2017,
-where a clock that stayed on winter time would have moved it to H08, and it is again at H09 after 29 October. So
-CET, and CEST between the European Union's changes (last Sundays of March and October, 01:00 UTC). The files give 24
-values on those two days as well: in March `H03`, an hour that the clock skipped, gets the same time as `H02`; in
-October the hour that came twice is given once, and `H03` lies two hours after `H02`.
-
-Units are those of the city: QUANTITIES.
+Time. `time` is the Unix time at which the measured hour ends: `H01` at 01:00, `H24` at midnight. The files name no time
+zone, but they follow Madrid's civil time (CET/CEST): the weekday morning peak of NO stays at H09 across the changes on
+26 March and 29 October 2017. The days of those changes also have 24 values. In March, the skipped hour `H03` gets the
+same time as `H02`. In October, the repeated hour appears once, and `H03` is two hours after `H02`.
 """
 
 from __future__ import annotations
@@ -58,7 +52,7 @@ QUANTITIES: dict[int, tuple[str, str]] = {
     43: ("methane", "mg/m³"),
     44: ("non_methane_hydrocarbons", "mg/m³"),
 }
-"""Magnitude code -> attribute name, unit."""
+"""The attribute name and unit for each of Madrid's magnitude codes."""
 
 KEY_COLUMNS = ("ESTACION", "MAGNITUD", "ANO", "MES", "DIA")
 HOUR_COLUMNS = tuple(f"H{hour:02}" for hour in range(1, 25))
@@ -71,7 +65,7 @@ _COORDINATE = re.compile(
 )
 _NUMBER = re.compile(r"[+-]?\d+(?:[.,]\d*)?")
 _VALUES_CACHED = 100_000
-_UNKNOWN = math.nan  # stands for "flagged V but not a number" in the cache
+_UNKNOWN = math.nan  # cache marker for a value that is flagged V but is not a number
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +93,7 @@ class Station:
 
 @dataclass(frozen=True, slots=True)
 class _Columns:
-    """Where a file of readings has what; its header decides. The city writes semicolons, spreadsheets also others."""
+    """The column layout of a data file, taken from its header. Spreadsheets may have replaced the city's semicolons."""
 
     separator: str
     count: int
@@ -108,7 +102,7 @@ class _Columns:
     flags: Callable[[list[str]], tuple[str, ...]]
 
     def split(self, line: str) -> list[str]:
-        """Return a line's fields, without empty ones behind the last."""
+        """Split a line into fields, dropping surplus empty fields at the end."""
         fields = next(csv.reader([line], delimiter=self.separator)) if '"' in line else line.split(self.separator)
         while len(fields) > self.count and not fields[-1].strip():
             fields.pop()
@@ -128,9 +122,10 @@ _Series = tuple[Publication, str, list[float | None]]  # shared attributes, quan
 
 
 class MadridYear:
-    """A folder of the city's files, or one file of readings (the stations are then looked up beside it).
+    """A source that reads a folder of Madrid's files, or one data file with the station list in the same folder.
 
-    Raises: ReadingsError when there are no stations or no readings at all. Whatever else is wrong is in the report.
+    Raises:
+        ReadingsError: There are no stations or no data files. All other problems go into the report.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -194,7 +189,7 @@ class MadridYear:
     def _rows_by_day(
         self, file: _File, stations: dict[int, Station], seen: set[tuple[int, int, date]], report: ReadingsReport
     ) -> dict[date, list[_Row]]:
-        """Read a file's rows, refuse those whose key is of no use, and return the others by day, in file order."""
+        """Group a file's rows by day, in file order. Rows with an invalid or duplicate key are reported and skipped."""
         days: dict[date, list[_Row]] = {}
         name = file.path.name
         for number, line in _lines(file.path, report):
@@ -222,7 +217,7 @@ class MadridYear:
 
 
 def _key(fields: tuple[str, ...], stations: dict[int, Station]) -> tuple[int, int, date]:
-    """Return a row's (station, magnitude, day); ValueError says what is wrong with it."""
+    """Parse a row's (station, magnitude, day). Raises ValueError with the reason if they are invalid."""
     try:
         station, magnitude, year, month, day = map(int, fields)
     except ValueError:
@@ -240,7 +235,7 @@ def _key(fields: tuple[str, ...], stations: dict[int, Station]) -> tuple[int, in
 def _series(
     row: _Row, file: _File, stations: dict[int, Station], numbers: dict[str, float], report: ReadingsReport
 ) -> _Series | None:
-    """Return a row's values hour by hour, None where there is none to publish; None if it has none at all."""
+    """Parse a row's 24 hourly values, with None for invalid ones. Return None if the row has no valid value."""
     number, station, magnitude, day, line = row
     fields = file.columns.split(line)
     values: list[float | None] = []
@@ -253,7 +248,7 @@ def _series(
                 value = _number(text)
                 if len(numbers) < _VALUES_CACHED:
                     numbers[text] = value
-            if value == value:  # not _UNKNOWN
+            if value == value:  # false for _UNKNOWN, which is NaN
                 values.append(value)
                 valid += 1
                 continue
@@ -290,7 +285,7 @@ def _csv_files(folder: Path) -> list[Path]:
 
 
 def _candidates(folder: Path, report: ReadingsReport) -> list[Path]:
-    """Return the files that may hold readings; where a file stands both plain and gzipped, the plain one."""
+    """Return the folder's possible data files. If a file exists both plain and gzipped, only the plain one is used."""
     paths = [path for path in _csv_files(folder) if not path.name.lower().startswith("estaciones")]
     names = {path.name for path in paths}
     kept = []
@@ -303,9 +298,9 @@ def _candidates(folder: Path, report: ReadingsReport) -> list[Path]:
 
 
 def _lines(path: Path, report: ReadingsReport) -> Iterator[tuple[int, str]]:
-    """Yield a file's lines that hold anything, with their numbers; a damaged file ends where the damage begins.
+    """Yield (line number, text) for a file's non-empty lines. A corrupt file is read up to the damage.
 
-    Latin 1 never fails, and the files' own characters are ASCII; whatever is not shows as a field of no use.
+    The data is ASCII. Decoding as Latin-1 never fails, so stray bytes surface later as invalid fields.
     """
     contents, disk = open_binary(path)
     number = 0
@@ -320,10 +315,10 @@ def _lines(path: Path, report: ReadingsReport) -> Iterator[tuple[int, str]]:
 
 
 def _look(path: Path, report: ReadingsReport) -> _File | None:
-    """Read a file's header and first usable day; None, and a line in the report, if it holds no readings."""
+    """Read a file's header and first valid date. If it is not a data file, report that and return None."""
     lines = _lines(path, report)
     columns = None
-    with_day = itertools.islice(lines, 1_000)  # a header, and enough rows to find one whose day can be read
+    with_day = itertools.islice(lines, 1_000)  # the header, and enough rows to find a valid date
     for number, line in with_day:
         if columns is None:
             if number != 1 or (columns := _columns(line)) is None:
@@ -356,14 +351,15 @@ def _columns(header: str) -> _Columns | None:
 
 
 def separator_of(header: str) -> str:
-    """Return what stands between the names of a header; none of them has a separator in it."""
+    """Detect the field separator from a header line, whose names must not contain separators."""
     return max(";,\t", key=header.count)
 
 
 def read_stations(path: Path, report: ReadingsReport) -> dict[int, Station]:
-    """Return the stations by number; a row that cannot be used is in the report. Raises ReadingsError.
+    """Read the station list (UTF-8 or Latin-1), keyed by station number. Invalid rows go into the report.
 
-    The file is UTF-8 or, as the city's older ones, Latin 1.
+    Raises:
+        ReadingsError: The file is corrupt, lacks a required column, or has no valid station.
     """
     contents, disk = open_binary(path)
     try:
@@ -408,9 +404,10 @@ def read_stations(path: Path, report: ReadingsReport) -> dict[int, Station]:
 
 
 def parse_coordinate(text: str, hemispheres: str) -> float:
-    """Return degrees, south and west negative, rounded to 1e-6. Raises ValueError.
+    """Convert degrees, minutes and seconds to decimal degrees, negative for south and west. Raises ValueError.
 
-    hemispheres: the letters allowed at the end, "NS" or "EOW"; O is west.
+    Args:
+        hemispheres: The allowed final letters, "NS" or "EOW". O means west.
     """
     match = _COORDINATE.fullmatch(text)
     if match is None or match[4] not in hemispheres:
@@ -423,7 +420,7 @@ def parse_coordinate(text: str, hemispheres: str) -> float:
 
 
 def hour_ends(day: date) -> list[int]:
-    """Return when the hours H01 to H24 of a day on Madrid's clock end, in seconds since 1970 UTC."""
+    """Return the Unix times at which the hours H01 to H24 of a day in Madrid's local time end."""
     midnight = datetime(day.year, day.month, day.day, tzinfo=UTC)
     start = int(midnight.timestamp())
     spring, autumn = _last_sunday(day.year, 3), _last_sunday(day.year, 10)
@@ -431,8 +428,8 @@ def hour_ends(day: date) -> list[int]:
     for hour in range(1, 25):
         local = start + 3600 * hour
         day_on_clock, hour_on_clock = (day, hour) if hour < 24 else (day + timedelta(1), 0)
-        # The clock goes from 02:00 to 03:00, and back from 03:00 to 02:00. 02:00 in March is still winter's
-        # (the same instant as 03:00 summer time); 02:00 in October is taken as summer's, the first of the two.
+        # Clocks jump from 02:00 to 03:00 in March, and from 03:00 to 02:00 in October. In March, 02:00 is read as
+        # winter time (equal to 03:00 summer time). In October, it is read as summer time, its first occurrence.
         summer = (spring, 3) <= (day_on_clock, hour_on_clock) < (autumn, 3)
         ends.append(local - (7200 if summer else 3600))
     return ends

@@ -1,7 +1,6 @@
-"""Puts readings into the order of their times, however many there are.
+"""Sorts any number of readings by time, with an external merge sort.
 
-What fits is sorted in memory. Beyond CHUNK_READINGS sorted chunks go to a temporary file, from which they are merged;
-then memory holds a few readings of each chunk.
+Up to CHUNK_READINGS are sorted in memory. Beyond that, sorted chunks are spilled to a temporary file and merged.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ CHUNK_READINGS: Final = 100_000
 BLOCK_READINGS: Final = 256
 
 Timed = tuple[float, int, Publication]
-"""When a reading was taken, its place in the source, and itself."""
+"""A reading with its sort key: (timestamp, index in the source, publication)."""
 
 
 def by_time(
@@ -27,12 +26,14 @@ def by_time(
     at: Callable[[Publication], float | None],
     chunk_readings: int = CHUNK_READINGS,
 ) -> Iterator[Publication]:
-    """Yield the readings, oldest first; those of one time, and those without one behind it, as they came.
+    """Yield the readings oldest first. The sort is stable, and a reading without a time stays after its predecessor.
 
-    chunk_readings: how many are held in memory.
+    Args:
+        at: Returns a reading's timestamp, or None.
+        chunk_readings: The number of readings to hold in memory.
     """
     with tempfile.TemporaryFile(prefix="kittiwake-") as file:
-        chunks: list[list[int]] = []  # of each chunk the places of its blocks
+        chunks: list[list[int]] = []  # the file offsets of each chunk's blocks
         chunk: list[Timed] = []
         before = float("-inf")
         for place, publication in enumerate(publications):

@@ -1,13 +1,11 @@
-"""From a publication's attributes to readings: what, where, when, how much.
+"""Extracts measurements (station, quantity, value, time, location) from a publication's attributes.
 
-A publication whose attribute `quantity` names another attribute, as those of Madrid's files do, is one reading; one
-without is a reading for each of its numbers, those in ReadingColumns aside. Integers count as numbers. An attribute
-that is no number, absent or null gives no reading. A station may have a number for a name.
+If the attribute `quantity` names another attribute, as in Madrid's files, the publication has that one reading.
+Otherwise each numeric attribute is a reading, except those named in ReadingColumns. Station names may be numbers.
 
-Time. A reading's own time is its attribute `time`: a number of seconds since 1970 (or of milli-, micro- or nanoseconds:
-no two of these give a date in the same three thousand years) or text as ISO 8601 has it, of UTC unless it says
-otherwise. Without one it is the publisher's, else when it was accepted. A time that lies more than `ahead_s` after the
-acceptance is that of a wrong clock, and counts as absent.
+A reading's time is its `time` attribute: Unix time in seconds, milliseconds, microseconds or nanoseconds (detected by
+magnitude), or ISO 8601 text, in UTC by default. It falls back to the publisher's timestamp, and then to the time at
+which the cluster accepted the publication. A time more than `ahead_s` after acceptance is ignored as a clock error.
 """
 
 from __future__ import annotations
@@ -27,13 +25,7 @@ _YEAR_FIRST = re.compile(r"\s*\d{4}")
 
 
 class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
-    """Which attributes hold what.
-
-    others:   numbers that are no measurement, passed over where `quantity` does not say which attribute is.
-    timezone: in which days and hours of the day are meant; a name of the IANA database.
-    stamps:   whether a reading's time is the end or the beginning of what was measured.
-    ahead_s:  how far after its acceptance a reading's time may lie.
-    """
+    """The attribute names and time conventions used to extract readings from publications."""
 
     station: str = "station"
     quantity: str = "quantity"
@@ -41,16 +33,20 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     latitude: str = "lat"
     longitude: str = "lon"
     others: tuple[str, ...] = ("altitude", "station_id")
+    """Numeric attributes that are not measurements. They matter only if the `quantity` attribute is absent."""
     timezone: str = "UTC"
+    """The IANA time zone that defines days and hours of the day."""
     stamps: Literal["end", "start"] = "end"
+    """Whether a timestamp marks the end or the start of the measured interval."""
     ahead_s: int = 3_600
+    """How far a reading's timestamp may be ahead of the time at which the cluster accepted it."""
 
 
 MADRID_COLUMNS = ReadingColumns(timezone="Europe/Madrid")
 
 
 class Reading(NamedTuple):
-    """One measured value. time_s: seconds since 1970. Station and place are None where the publication has none."""
+    """One measured value at a Unix time. Station and location are None if the publication lacks them."""
 
     station: str | None
     quantity: str
@@ -63,9 +59,11 @@ class Reading(NamedTuple):
 def readings_of(
     attributes: Mapping[str, Value], columns: ReadingColumns, accepted_s: float, published_s: float | None = None
 ) -> list[Reading]:
-    """Return the readings of one publication.
+    """Extract the readings of one publication.
 
-    accepted_s, published_s: when the cluster took it in, and when the publisher says it was sent; seconds since 1970.
+    Args:
+        accepted_s: The Unix time at which the cluster accepted the publication.
+        published_s: The Unix time at which the publisher claims to have sent it.
     """
     named = attributes.get(columns.quantity)
     if isinstance(named, str):
@@ -85,7 +83,7 @@ def readings_of(
 
 def _time_s(own: Value, published_s: float | None, accepted_s: float, ahead_s: int) -> float:
     if isinstance(own, str) and not _YEAR_FIRST.match(own):
-        own = None  # one publication cannot tell the day from the month in 02/03/2026
+        own = None  # a single date such as 02/03/2026 is ambiguous between day and month
     for time_s in (seconds_at(own), published_s):
         if time_s is not None and YEAR_1_S <= time_s <= accepted_s + ahead_s:
             return time_s
@@ -97,7 +95,7 @@ def _number(value: Value) -> float | None:
 
 
 def _name(value: Value) -> str | None:
-    """Return a station's name; a number is written as people write it, 28 also where it came as 28.0."""
+    """Convert a station attribute to a name. Both 28 and 28.0 become "28"."""
     if value is None or isinstance(value, bool):
         return None
     if isinstance(value, float) and value.is_integer() and abs(value) < 2**53:

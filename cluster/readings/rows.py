@@ -1,7 +1,7 @@
-"""The rows of a table as texts, in batches, each row with the line on which it ends.
+"""Splits CSV text into batches of rows, and tracks their line numbers.
 
-The text comes in blocks of whole lines. A quoted field may hold line ends, so that a block can end within a row: it is
-then read together with the next one, up to LINE_BYTES_MAX for a row. A quote that is never closed costs its line alone.
+The input is blocks of complete lines. A quoted field can contain line breaks, so a row may continue in the next block,
+up to LINE_BYTES_MAX. After a quote that is never closed, only that one line is skipped.
 """
 
 from __future__ import annotations
@@ -21,26 +21,22 @@ _SENTINEL: Final = "\x1fend\x1f"
 
 
 class RowBatch(NamedTuple):
-    """Some rows, and the line on which each ends, from 1.
-
-    trouble: why the row behind them, in line `at`, cannot be read; "" if it can.
-    damaged: the source is damaged, and nothing more can be read.
-    """
+    """A batch of CSV rows, optionally followed by one error."""
 
     rows: list[list[str]]
     lines: Sequence[int]
+    """The 1-based number of the line on which each row ends."""
     trouble: str = ""
+    """Why the row after this batch, on line `at`, could not be parsed; "" if there was no error."""
     at: int = 0
     damaged: bool = False
+    """Whether the file is corrupt, so that nothing more can be read."""
 
 
 def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[RowBatch]:
-    """Yield the rows of a text that comes in blocks of whole lines, block by block.
-
-    line: how many lines stand before the text.
-    """
+    """Parse blocks of complete lines into batches of rows. `line` is the number of lines before the first block."""
     coming = iter(blocks)
-    held = ""  # the beginning of a row that goes on in the next block
+    held = ""  # the start of a row that continues in the next block
     damage = ""
     ended = False
     while not ended:
@@ -72,14 +68,14 @@ def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[
 
 
 def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[str]], str]:
-    """Return the rows up to one that cannot be read, and why not; _OPEN for one that ends within quotes.
+    """Parse rows up to the first error. Return them with the error, which is _OPEN if the text ends inside quotes.
 
-    quoted: whether there are any.
+    `quoted` is whether the lines contain any quote character.
     """
     reader = csv.reader([*lines, _SENTINEL] if quoted else lines, delimiter=separator, skipinitialspace=True)
     rows: list[list[str]] = []
     try:
-        rows.extend(reader)  # keeps the rows before the one that fails
+        rows.extend(reader)  # on an error, the rows parsed so far stay in the list
     except csv.Error as error:
         return rows, _ENDLESS if "field larger" in str(error) else str(error)
     if quoted and rows.pop() != [_SENTINEL]:
@@ -88,7 +84,7 @@ def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[st
 
 
 def _line_numbers(rows: list[list[str]], line: int) -> list[int]:
-    """Return the line on which each row ends; a quoted field may hold line ends. line: the one before them."""
+    """Return the line number on which each row ends, counting on from `line` and including quoted line breaks."""
     found = []
     for row in rows:
         line += 1 + sum(len(_LINE_END.findall(cell)) for cell in row if "\n" in cell or "\r" in cell)

@@ -1,4 +1,4 @@
-"""What every source of publications has in common: the report of one reading, and files plain or gzipped."""
+"""The interface of a publication source, the report of a pass over it, and helpers for gzipped files."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from cluster.language.normal import Value
 Publication = dict[str, Value]
 
 TROUBLES_KEPT = 1_000
-"""Troubles listed one by one; further ones are only counted, so that a file of nothing but bad lines stays cheap."""
+"""Maximum number of problems listed in a report. Further ones are only counted, which bounds memory use."""
 
 DAMAGED = (OSError, EOFError, zlib.error)
-"""What reading a truncated or damaged file raises, plain or gzipped."""
+"""The exceptions raised by reading a truncated or corrupt file, plain or gzipped."""
 
 
 class ReadingsError(KittiwakeError):
-    """Readings of which nothing can be used: the path is missing, or is not in the format asked for."""
+    """A source of readings is unusable: the path is missing, or is not in the requested format."""
 
     code = "readings"
 
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """Something in a file that gave no publication. line counts from 1; 0 is the file as a whole."""
+    """A part of a file that could not be published. `line` is 1-based; 0 means the whole file."""
 
     file: str
     line: int
@@ -43,7 +43,7 @@ class Trouble:
 
 @dataclass(slots=True)
 class Note:
-    """Something that was published otherwise than the file may suggest. line: where first; count: how often."""
+    """A warning that data was published differently than the file suggests, with its first line and a count."""
 
     file: str
     line: int
@@ -57,32 +57,29 @@ class Note:
 
 @dataclass(slots=True)
 class ReadingsReport:
-    """What one pass over a source has seen so far.
-
-    rows:      rows of data, without headers and empty lines; those that could not be used included.
-    values:    measured values in these rows; for formats without validity flags, one for each row.
-    valid:     values that the source declares valid and that are finite numbers; each gives one publication.
-    published: publications handed out; less than `valid` while the pass goes on or if it was left early.
-    troubles:  the first TROUBLES_KEPT things that could not be used, in the order of discovery.
-    trouble_count: all of them.
-    faults:        those among them that are somebody's mistake; a row whose values the source itself declares not
-                   valid is well-formed and no fault.
-    unused_rows:   rows of which no value at all was used; each is among the troubles.
-    notes:     what was published otherwise than the file may suggest, each kind once.
-    """
+    """The counters and problems of one pass over a source, updated as it is read."""
 
     rows: int = 0
+    """Data rows read, including unusable ones. Headers and empty lines do not count."""
     values: int = 0
+    """Measured values in those rows; one per row for formats without validity flags."""
     valid: int = 0
+    """Values that are finite and not flagged as invalid. Each becomes one publication."""
     published: int = 0
+    """Publications yielded so far. This can be less than `valid` until the pass completes."""
     unused_rows: int = 0
+    """Rows that yielded no publication."""
     trouble_count: int = 0
+    """The total number of problems, including those not listed in `troubles`."""
     faults: int = 0
+    """Problems caused by malformed input. A row whose values the source flags as invalid is not a fault."""
     troubles: list[Trouble] = field(default_factory=list)
+    """The first TROUBLES_KEPT problems, in the order found."""
     notes: dict[str, Note] = field(default_factory=dict)
+    """One warning for each kind of data that was published differently than the file suggests."""
 
     def trouble(self, file: str, line: int, reason: str, *, unused_row: bool = False, fault: bool = True) -> None:
-        """Note something that could not be used."""
+        """Record a part of a file that could not be published."""
         self.trouble_count += 1
         self.faults += fault
         self.unused_rows += unused_row
@@ -90,7 +87,7 @@ class ReadingsReport:
             self.troubles.append(Trouble(file, line, reason))
 
     def note(self, kind: str, file: str, line: int, text: str) -> None:
-        """Note something of a kind; the first one's place and text are kept, the others are counted."""
+        """Record a warning. The first of each `kind` is stored with its location, and repeats are only counted."""
         found = self.notes.get(kind)
         if found is None:
             self.notes[kind] = Note(file, line, text)
@@ -103,21 +100,21 @@ class Readings(Protocol):
 
     @property
     def report(self) -> ReadingsReport:
-        """The report of the pass that goes on, or of the last one."""
+        """The report of the current or most recent pass over the source."""
         ...
 
     @property
     def fraction(self) -> float:
-        """How much of the pass is done, 0 to 1; never falls within a pass."""
+        """The progress of the current pass, from 0 to 1. It never decreases during a pass."""
         ...
 
     def __iter__(self) -> Iterator[Publication]: ...
 
 
 def open_binary(path: Path) -> tuple[IO[bytes], IO[bytes]]:
-    """Open a file, gzipped or not (its first bytes tell, not its name), and return (contents, the file on disk).
+    """Open a file, detecting gzip by its magic bytes, and return (uncompressed stream, raw file).
 
-    The position in the second, against the file's size, says how far a reader has come. Close both.
+    Use the raw file's position to measure progress. The caller must close both.
     """
     try:
         disk = path.open("rb")

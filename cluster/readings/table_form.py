@@ -1,13 +1,12 @@
-"""How a table was written down: its separator, the line of its names, its decimal sign, what each column holds.
+"""Detects the format of a CSV file from a sample: its separator, header row, column types and decimal mark.
 
-`look` decides that from the beginning of the file, and refuses what the file leaves open. In this order:
+`detect_form` rejects a file that is ambiguous. It decides in this order:
 
-separator   the one by which most rows have equally many fields; a comma gives way to another one that the line of names
-            has too, since it stands in decimals and names as well
-names       the first full row of words above the first row whose numbers stand where the table has numbers. Titles and
-            notes above it are passed over, and so is a row of units below it
-columns     `cells.py`: numbers, true and false, or text, by all cells of the column that were looked at
-decimals    by the cells that can be read in one way only, in the column, else in the other columns
+    separator   the one that gives most rows the same width; a comma loses to another separator in the header,
+                because commas also occur in decimals and names
+    header      the first full row of words above the first data row; titles above it and unit rows below are skipped
+    types       number, bool or text, from all sampled cells of the column (`cells.py`)
+    decimals    from the column's unambiguous cells, or else from those of the other columns
 """
 
 from __future__ import annotations
@@ -37,13 +36,13 @@ from cluster.readings.source import ReadingsError
 from cluster.readings.values import is_unicode
 
 SEPARATORS: Final = {"\t": "tabs", ";": "semicolons", "|": "bars", ",": "commas", " ": "spaces"}
-"""In the order in which they are preferred where several fit equally well."""
+"""The supported field separators and their display names, in order of preference."""
 
 COLUMNS_MAX: Final = 16_384
-"""As many as a spreadsheet has."""
+"""Maximum number of columns, the same as in Excel."""
 
 HEAD_ROWS: Final = 400
-"""Rows that decide about the separator and the line of names."""
+"""The number of rows used to detect the separator and the header."""
 
 _UNITS: Final = frozenset(
     """
@@ -52,54 +51,50 @@ _UNITS: Final = frozenset(
     avg smp min max std tot text string float int integer number double unit units
     """.split()  # noqa: SIM905
 )
-"""What stands in a row of units, in small letters, besides what has a sign of its own, such as µg/m³."""
+"""Lower-case words that identify a row of units. Units with special characters, such as µg/m³, match _SIGNED."""
 _SIGNED = re.compile(r".*[%‰°²³µμΩ].*|[A-Za-z]+/[A-Za-z]+\d?|[A-Za-z /]+[-^]-?\d")
 
 _LOGGERS: Final = {"TOA5": 4, "TOACI1": 2}
-"""The first field of Campbell Scientific's files, whose names are in line 2 -> lines before the data."""
+"""The number of header lines in Campbell Scientific logger files, by first field. Their column names are on line 2."""
 
 Row = tuple[int, list[str]]
-"""The line on which a row ends, and its fields."""
+"""A CSV row: the number of the line on which it ends, and its fields."""
 
 
 @dataclass(frozen=True, slots=True)
 class TableOptions:
-    """How a table is written, as far as the user says it; None and () leave it to `look`.
-
-    separator:     one character.
-    decimal:       `.` or `,`, for cells that can be read in both ways.
-    names_in_line: the line of the names, from 1.
-    text:          names of columns that hold text, whatever they look like.
-    encoding:      as Python names it.
-    """
+    """User overrides for reading a CSV file. Options that are left unset are detected."""
 
     separator: str | None = None
     decimal: str | None = None
+    """The decimal mark for ambiguous cells, `.` or `,`."""
     names_in_line: int | None = None
+    """The 1-based line number of the header."""
     text: tuple[str, ...] = ()
+    """Names of columns to read as text, even if they look numeric."""
     encoding: str | None = None
+    """A Python codec name."""
 
 
 @dataclass(slots=True)
 class TableForm:
-    """How a table is written, as `look` has decided.
-
-    names_line: where the names stand, from 1; data_line: the line after which rows of data come.
-    columns:    in the order of the file; None is a column without name and values.
-    notes:      decisions that may surprise the user, in words.
-    usual:      the separator that the file's name suggests, which is not worth mentioning.
-    """
+    """The detected format of a CSV file."""
 
     encoding: str
     separator: str
     names_line: int
+    """The 1-based line number of the header."""
     data_line: int
+    """The number of the last line before the data."""
     columns: list[Column | None]
+    """The columns in file order, with None for an unnamed column that is skipped."""
     notes: list[str] = field(default_factory=list)
+    """Descriptions of detection results that may surprise the user."""
     usual: str = ","
+    """The separator implied by the file extension, which the description does not mention."""
 
     def __str__(self) -> str:
-        """Return what was decided, as `semicolons, decimal commas, names in line 4`; nothing for a plain table."""
+        """Describe the format, such as `semicolons, decimal commas, names in line 4`; "" for plain CSV."""
         said = []
         if self.encoding == "cp1252":
             said.append("Windows-1252")
@@ -117,9 +112,10 @@ class TableForm:
 
 
 def look(text: str, encoding: str, options: TableOptions, source: str) -> TableForm:
-    """Return the form of the table that begins with this text. It may end within a row.
+    """Detect a CSV file's format from its initial text, which may end in the middle of a row.
 
-    Raises: ReadingsError, which names the source, for what holds no names or can be read in two ways.
+    Raises:
+        ReadingsError: The file has no header or is ambiguous. The message starts with `source`.
     """
     text, separator, skipped = _separator(text, options, source)
     first = next(read_rows(blocks_of(text), separator), None)
@@ -144,9 +140,9 @@ def look(text: str, encoding: str, options: TableOptions, source: str) -> TableF
 
 
 def _separator(text: str, options: TableOptions, source: str) -> tuple[str, str, int]:
-    """Find the separator; return (text, separator, lines left out).
+    """Detect the separator, and return (remaining text, separator, number of lines skipped).
 
-    A first line `sep=;`, as spreadsheets write it, names the separator and is left out of the text.
+    A first line such as `sep=;`, which spreadsheets write, sets the separator and is skipped.
     """
     told = re.match(r"\ufeff?\"?sep=(.)\"?[,;\t]*(?:\r\n|\r|\n)", text, re.IGNORECASE)
     if told is not None:
@@ -162,7 +158,7 @@ def _separator(text: str, options: TableOptions, source: str) -> tuple[str, str,
             fits[separator] = (count / len(rows), width, first)
     spaced = fits.pop(" ", None)
     if not fits:
-        # Words have spaces between them as well: only a table with numbers in it is taken for one with spaces.
+        # Prose contains spaces too, so accept space as the separator only if it yields a numeric column.
         if spaced is not None and spaced[0] > 0.9 and spaced[1] > 2:
             rows = [row for _, row in _rows(text, " ", HEAD_ROWS)][1:]
             if rows and any(all(shape_of(cell) in NUMBERS for cell in cells) for cells in zip(*rows, strict=False)):
@@ -178,7 +174,7 @@ def _separator(text: str, options: TableOptions, source: str) -> tuple[str, str,
 
 
 def _width(row: list[str]) -> int:
-    """Return how many fields a row has, without empty ones at its end."""
+    """Return the number of fields in a row, ignoring trailing empty ones."""
     width = len(row)
     while width and not row[width - 1].strip():
         width -= 1
@@ -186,7 +182,7 @@ def _width(row: list[str]) -> int:
 
 
 def _rows(text: str, separator: str, most: int, line: int = 0) -> list[Row]:
-    """Return the first rows with any fields, each with its line. line: how many lines stand before the text."""
+    """Return about the first `most` non-empty rows. `line` is the number of lines before `text`."""
     found: list[Row] = []
     for rows, lines, *_ in read_rows(blocks_of(text), separator, line):
         found += [(at, row) for at, row in zip(lines, rows, strict=True) if row]
@@ -196,7 +192,7 @@ def _rows(text: str, separator: str, most: int, line: int = 0) -> list[Row]:
 
 
 def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, int]:
-    """Return the places, among the rows, of the names and of the first row of data."""
+    """Return the indexes in `head` of the header row and of the first data row."""
     if options.names_in_line is not None:
         for place, (line, _) in enumerate(head):
             if line == options.names_in_line:
@@ -218,15 +214,15 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
         return place, place + 1
     wordy = [place for place in above if _is_names(head[place][1], usual)]
     unmarked = [place for place in above if not head[place][1][0].startswith("#")]
-    nearly = [place for place in unmarked if _is_names(head[place][1], usual - 1)]  # one column may have no name
+    nearly = [place for place in unmarked if _is_names(head[place][1], usual - 1)]  # one column may be unnamed
     place = ([place for place in unmarked if place in wordy] or nearly or wordy or above or [0])[0]
     return place, place + 1 + _units(head, place)
 
 
 def _numeric(head: list[Row], full: list[int], pattern: str | None = None) -> set[int]:
-    """Return the columns that mostly hold numbers, by the last third of the rows, where no names or titles stand.
+    """Return the indexes of the mostly numeric columns, using the last third of the rows to avoid titles and headers.
 
-    pattern: look for cells that match this instead of numbers.
+    If `pattern` is given, count cells that match it instead of numbers.
     """
     later = [head[place][1] for place in full[-((len(full) + 2) // 3) :]]
     found = set()
@@ -244,9 +240,10 @@ def _is_number(cell: str) -> bool:
 
 
 def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
-    """Tell whether a row is data: in the columns of numbers it has a number, and nothing but numbers and gaps.
+    """Return whether a row is data: its numeric columns contain at least one number, and otherwise only gaps.
 
-    digits: the columns whose cells have digits, such as dates and codes. A row that has only words there is no data.
+    `digits` are the columns that usually contain digits, such as dates and codes. A row with only words in those is not
+    data.
     """
     cells = {column: cell.strip() for column, cell in enumerate(row)}
     cells = {column: cell for column, cell in cells.items() if cell and cell.lower() not in MISSING}
@@ -257,15 +254,14 @@ def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
 
 
 def _is_names(row: list[str], usual: int) -> bool:
-    """Tell whether a row may hold the names: all there, none of them a number."""
+    """Return whether a row could be the header: it has at least `usual` non-empty cells, and no numbers."""
     return sum(bool(cell.strip()) for cell in row) >= usual and not any(map(_is_number, row))
 
 
 def _without_names(head: list[Row], first: int, source: str) -> int:
-    """Return the place of the names in a table that has no row of names above its first row of data.
+    """Find the header's index when no full row precedes the first data row. Raises ReadingsError if there is none.
 
-    That first row may itself be the names, if it has words beside years or small numbers: `station,2025,2026`.
-    Raises: ReadingsError where there are no names.
+    The apparent data row is itself the header if it mixes words with years or small numbers: `station,2025,2026`.
     """
     line, row = head[first]
     numbers = [cell.strip() for cell in row if _is_number(cell)]
@@ -279,7 +275,7 @@ def _without_names(head: list[Row], first: int, source: str) -> int:
     above, names = head[first - 1]
     counted = [row[0].strip() for _, row in head[first:] if row[0].strip()]
     if len(names) == len(row) - 1 and counted == [str(number) for number in range(1, len(counted) + 1)]:
-        head[first - 1] = (above, ["", *names])  # as R writes a table: the numbers of its rows have no name
+        head[first - 1] = (above, ["", *names])  # R writes row numbers in a column without a header
         return first - 1
     raise ReadingsError(
         f"{source}: line {above} has {_width(names)} names, and line {line} has {len(row)} fields. Decimal "
@@ -288,7 +284,7 @@ def _without_names(head: list[Row], first: int, source: str) -> int:
 
 
 def _units(head: list[Row], place: int) -> int:
-    """Return how many rows below the names give units, and how the values were taken, instead of data."""
+    """Return the number of rows below the header that contain units or aggregation labels instead of data."""
     names = head[place][1]
     below = [row for _, row in head[place + 1 :]]
     numeric = _numeric([head[place], *head[place + 1 :]], list(range(len(below) + 1)))
@@ -310,7 +306,7 @@ def _is_unit(cell: str) -> bool:
 
 
 def _columns(names: list[str], data: list[Row], options: TableOptions, source: str) -> list[str | None]:
-    """Return the columns' names; None for one without name and values."""
+    """Validate and return the column names, with None for an unnamed column that is empty or a row index."""
     if len(names) > COLUMNS_MAX:
         raise ReadingsError(f"{source}: {len(names)} columns, the limit is {COLUMNS_MAX}")
     found: list[str | None] = []
@@ -321,7 +317,7 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
             name = name.lstrip("# ") or name
         if not name:
             cells = [row[index].strip() for _, row in data if index < len(row)]
-            counted = not index and cells and all(cell.isdecimal() for cell in cells)  # as a data frame is saved
+            counted = not index and cells and all(cell.isdecimal() for cell in cells)  # a data frame's index column
             if (any(cells) and not counted) or (not data and index < _width(names)):
                 raise ReadingsError(f"{source}: column {index + 1} has no name in the first row")
             found.append(None)
@@ -342,9 +338,9 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
 
 
 def _gather(text: str, separator: str, after: int, skipped: int, columns: list[str | None]) -> list[Evidence]:
-    """Return what each column's cells look like, by all complete rows after a line.
+    """Count the cell shapes of each column, over the complete rows after line `after`.
 
-    skipped: how many lines stand before the text.
+    `skipped` is the number of lines before `text`.
     """
     width = len(columns)
     evidence = [Evidence(width) for _ in columns]
@@ -369,7 +365,9 @@ def _gather(text: str, separator: str, after: int, skipped: int, columns: list[s
 
 
 def _quoted_codes(text: str, separator: str, width: int, evidence: list[Evidence]) -> set[int]:
-    """Return the columns of whole numbers that are quoted in a file that leaves its numbers bare: those are codes."""
+    """Return the indexes of integer columns that are quoted although the file's other numbers are not: they are
+    codes.
+    """
     lines = list(islice(lines_of(text[:BLOCK_BYTES]), 1, HEAD_ROWS))
     if not any('"' in line for line in lines):
         return set()
@@ -392,7 +390,7 @@ def _decide(
     options: TableOptions,
     source: str,
 ) -> None:
-    """Give the form its columns. codes: places of columns that are text, although they look like numbers."""
+    """Add the typed columns to `form`. `codes` are the indexes of numeric-looking columns to read as text."""
     signs = ["".join(sign for sign, shapes in ((".", POINT), (",", COMMA)) if one.any(*shapes)) for one in evidence]
     kinds = [
         ColumnKind.TEXT if name in options.text or place in codes else kind_of(one)
@@ -424,12 +422,15 @@ def _decimal(
     options: TableOptions,
     source: str,
 ) -> str:
-    """Return a column's decimal sign.
+    """Determine a numeric column's decimal mark.
 
-    own, everywhere: the decimal signs of cells that can be read in one way only, in this column and in all columns.
-    semicolons:      whether fields are separated by semicolons. Then decimals may have a comma, so that `1.013` beside
-                     `998` can be read in two ways.
-    Raises:          ReadingsError for a column that can be read in two ways.
+    Args:
+        own: The decimal marks in this column's unambiguous cells.
+        everywhere: The decimal marks in the unambiguous cells of all columns.
+        semicolons: Whether the separator is `;`. That suggests decimal commas, so `1.013` next to `998` is ambiguous.
+
+    Raises:
+        ReadingsError: The column is ambiguous.
     """
     doubts = [shape for shape in ("comma_or_thousands", "point_or_thousands") if shape in evidence.counts]
     if len(own) == 1 or (own and not doubts):
@@ -442,7 +443,7 @@ def _decimal(
         plain = everywhere == {"."} or (not everywhere and not (semicolons and "whole" in evidence.counts))
         if doubts == ["point_or_thousands"] and plain:
             return "."
-        # Where decimals have a comma, `1.234` beside `980` has thousands, and `1,234` beside `980` may have either.
+        # In a file with decimal commas, `1.234` next to `980` means 1234, but `1,234` next to `980` is ambiguous.
         whole = "whole" in evidence.counts
         if everywhere == {"."} or (everywhere == {","} and whole == (doubts == ["point_or_thousands"])):
             return everywhere.copy().pop()

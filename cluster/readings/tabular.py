@@ -1,8 +1,8 @@
-"""Publications from CSV and its relatives, plain or gzipped, as spreadsheets, loggers and people save them.
+"""Reads publications from CSV and similar files, plain or gzipped, as spreadsheets and data loggers write them.
 
-`table_form.py` looks at the first part of the file and decides how it is to be read; then the rows come in batches,
-column by column. A row that cannot be used is reported, not fatal. A cell that does not fit its column further on is
-published as the text that it is, and reported with its line: a column never changes its type without a word.
+`table_form.py` detects the format from a sample, and rows are then parsed in batches, column by column. Invalid rows
+are reported and skipped. A cell that does not match its column's type is published as text, and reported with its line
+number.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ __all__ = ["LINE_BYTES_MAX", "CsvFile", "JsonLinesFile", "parse_json_line"]
 
 
 class CsvFile:
-    """A table with a line that names the attributes. Raises ReadingsError if it has none or can be read in two ways.
+    """A source that reads a CSV file whose header names the attributes. `form` is the detected format.
 
-    form: how the table is written; `str(form)` is empty for a plain table.
+    Raises:
+        ReadingsError: The file has no header, or its format is ambiguous.
     """
 
     def __init__(self, path: str | Path, options: TableOptions | None = None) -> None:
@@ -42,19 +43,19 @@ class CsvFile:
             raise ReadingsError(f"{path}: {error}") from error
         end = max(text.rfind("\n"), text.rfind("\r")) + 1
         if len(first) >= LOOK_BYTES and end:
-            text = text[:end]  # without the line that was cut off
+            text = text[:end]  # drop the truncated last line
         self.form: TableForm = look(text, encoding, options, str(path))
         if self._name.lower().removesuffix(".gz").endswith(".tsv"):
             self.form.usual = "\t"
 
     @property
     def read_as(self) -> str:
-        """How the table is written, as `semicolons, decimal commas`; empty for a plain table."""
+        """A description of the detected format, such as `semicolons, decimal commas`; "" for plain CSV."""
         return str(self.form)
 
     @property
     def once(self) -> bool:
-        """Whether the table can be read only once, as it comes from a pipe."""
+        """Whether the source is a pipe, which can be read only once."""
         return self._contents.pipe
 
     def __iter__(self) -> Iterator[Publication]:
@@ -66,7 +67,7 @@ class CsvFile:
 
 
 class _Pass:
-    """One reading of the file."""
+    """One pass over a CSV file, from start to end."""
 
     def __init__(self, file: str, form: TableForm, blocks: Blocks, report: ReadingsReport, progress: CsvFile) -> None:
         self._file = file
@@ -82,7 +83,7 @@ class _Pass:
         self._names = [column.name for column in columns if column is not None]
 
     def publications(self) -> Iterator[Publication]:
-        """Yield the publication of each row that can be used."""
+        """Yield a publication for each valid row."""
         report = self._report
         for rows, lines, trouble, at, damaged in read_rows(self._blocks, self._form.separator):
             self._progress.fraction = self._blocks.fraction
@@ -106,7 +107,9 @@ class _Pass:
         self._report.trouble(self._file, line, reason, unused_row=True)
 
     def _quick(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication] | None:
-        """Return the publications of rows that have all fields, and none that is odd; None where one has not."""
+        """Convert a batch column by column (the fast path). Return None if a row has the wrong width or an invalid
+        cell.
+        """
         if not rows or lines[0] <= self._form.data_line:
             return None
         widths = set(map(len, rows))
@@ -136,7 +139,7 @@ class _Pass:
         return cast("Iterator[Publication]", filter(None, full))
 
     def _careful(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
-        """Yield the publications row by row, and report what is odd."""
+        """Convert a batch row by row (the slow path), and report invalid rows and cells."""
         for line, row in zip(lines, rows, strict=True):
             if line in self._blocks.too_long:
                 self._refuse(line, f"longer than {LINE_BYTES_MAX} bytes")
@@ -150,7 +153,7 @@ class _Pass:
                     yield publication
 
     def _publication(self, line: int, row: list[str]) -> Publication:
-        """Return a row's attributes; none where it is the line of names once more. Raises ValueRefused."""
+        """Convert a row to attributes, or to {} if it repeats the header. Raises ValueRefused for an invalid row."""
         width = self._width
         if len(row) != width and (len(row) < width or any(map(str.strip, row[width:]))):
             where = "the first row" if self._form.names_line == 1 else f"line {self._form.names_line}"

@@ -1,8 +1,7 @@
-"""When a reading was taken, whatever the file writes as its time.
+"""Parses the timestamps in files of readings.
 
-Numbers are seconds since 1970, or milli-, micro- or nanoseconds: no two of these units give a date in the same three
-thousand years. Text is ISO 8601, or a date as people write it, in which the day and the month can be told apart by the
-file's other times alone.
+A number is Unix time in seconds, milliseconds, microseconds or nanoseconds, detected by magnitude. Text is ISO 8601 or
+a date such as 02/03/2026, whose day-month order is inferred from the file's other dates.
 """
 
 from __future__ import annotations
@@ -19,14 +18,14 @@ from cluster.language.normal import Value
 from cluster.readings.source import Publication, ReadingsError
 
 UNITS: Final = ((1e11, 1.0, "seconds"), (1e14, 1e3, "milliseconds"), (1e17, 1e6, "microseconds"))
-"""Numbers below the first are so many of the third; the second is how many of them make a second."""
+"""The units of numeric timestamps, as (upper bound, units per second, name). Larger numbers are nanoseconds."""
 
 EARLIEST: Final = 315_532_800.0
-"""1980. An earlier time, beside later ones, is that of a clock that was never set."""
+"""The start of 1980. In a file with later times, an earlier one is assumed to come from a clock that was never set."""
 
 Order = str
 ORDERS: Final = ("day-first", "month-first")
-"""Of a written date."""
+"""The possible orders of day and month in a date such as 02/03/2026."""
 
 _DATE = re.compile(
     r"(\d{1,4})\s*([./-])\s*(\d{1,2})\s*\2\s*(\d{1,4})"
@@ -36,7 +35,7 @@ _DATE = re.compile(
 
 
 def seconds_at(value: Value, order: Order | None = None) -> float | None:
-    """Return seconds since 1970 (UTC); None for what is no time. A time without a zone is taken for UTC."""
+    """Convert a timestamp to Unix time in seconds, or None if it is invalid. The default time zone is UTC."""
     if isinstance(value, str):
         return _written(value.strip(), order)
     if value is None or isinstance(value, bool):
@@ -48,7 +47,7 @@ def seconds_at(value: Value, order: Order | None = None) -> float | None:
 
 
 def form_of(value: Value) -> str:
-    """Return how a time is written, in words."""
+    """Return the name of a timestamp's format: "text", "seconds", "milliseconds", "microseconds" or "nanoseconds"."""
     if isinstance(value, str):
         return "text"
     return next((name for below, _, name in UNITS if abs(value or 0) < below), "nanoseconds")
@@ -78,36 +77,35 @@ def _written(text: str, order: Order | None) -> float | None:
 
 @dataclass(slots=True)
 class Times:
-    """How the times of a source are to be read, and what a look at all of them has found.
-
-    order:       how dates are written, where the source has such.
-    form:        `seconds`, `milliseconds`, ..., `text`.
-    ascending:   whether they never run backwards.
-    first, last: the earliest and the latest, in seconds since 1970.
-    readings:    all of them; count: those with a time.
-    unread:      those whose time cannot be read; example: the first of these times.
-    """
+    """The format and statistics of a source's timestamps, collected in a first pass."""
 
     attribute: str
     order: Order | None = None
+    """The day-month order, if the source has dates that need one."""
     form: str = ""
+    """The format, as named by `form_of`."""
     ascending: bool = True
+    """Whether the timestamps never decrease."""
     first: float = math.inf
+    """The earliest timestamp, as Unix time."""
     last: float = -math.inf
     readings: int = 0
     count: int = 0
+    """The number of readings with a valid timestamp."""
     unread: int = 0
+    """The number of readings whose timestamp cannot be parsed."""
     example: Value = None
+    """The first timestamp that could not be parsed."""
     _before: float = -math.inf
 
     def at(self, publication: Publication) -> float | None:
-        """Return when a reading was taken; None if it does not say, or its clock was not set."""
+        """Return a reading's Unix time, or None if it is missing, invalid, or from a clock that was never set."""
         value = publication.get(self.attribute)
         at = None if value is None else seconds_at(value, self.order)
         return None if at is not None and at < EARLIEST <= self.last else at
 
     def add(self, value: Value) -> None:
-        """Look at a further time."""
+        """Update the statistics with one timestamp."""
         at = seconds_at(value, self.order)
         if at is None:
             self.unread += 1
@@ -122,10 +120,10 @@ class Times:
 
 
 def look_at_times(publications: Iterable[Publication], attribute: str, order: Order | None = None) -> Times:
-    """Go through all readings and return how their times are to be read.
+    """Scan all readings to detect the format and range of their timestamps. `order` is the day-month order, if known.
 
-    order:  of dates, where it is known.
-    Raises: ReadingsError if no reading has a time, or if days and months cannot be told apart.
+    Raises:
+        ReadingsError: No reading has a valid timestamp, or the day-month order is ambiguous.
     """
     found = [Times(attribute, order)]
     day_first = month_first = False
@@ -162,7 +160,7 @@ def look_at_times(publications: Iterable[Publication], attribute: str, order: Or
 
 
 def _no_times(times: Times, others: dict[str, Value]) -> str:
-    """Say that there is no time to go by, and which attributes look like one."""
+    """Return the error message for a source without timestamps, suggesting attributes that look like one."""
     attribute = times.attribute
     why = f"no reading has {attribute}" if not times.unread else f"{attribute} is no time, as {times.example!r}"
     near = [name for name, value in others.items() if _looks_like_time(value)]

@@ -1,4 +1,4 @@
-"""What an attribute may hold, checked where data enters."""
+"""Validates and flattens attribute values that are read from files."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ DEPTH_MAX = 32
 
 
 class ValueRefused(ValueError):
-    """A value that no publication can carry; the text names the attribute."""
+    """A value cannot be published. The message names the attribute."""
 
 
 def flatten(nested: Mapping[str, object], lists: list[str] | None = None) -> dict[str, Value]:
-    """Return a JSON object as flat attributes: `{"a": {"b": 1}}` becomes `{"a.b": 1}`.
+    """Flatten a JSON object into attributes: `{"a": {"b": 1}}` becomes `{"a.b": 1}`. Empty objects are dropped.
 
-    lists:  gets the names of attributes that are lists, which are left out; None refuses them.
-    Raises: ValueRefused for lists, numbers that are not finite or do not fit in 64 bits, empty names, nesting deeper
-            than DEPTH_MAX, and names that occur twice once flattened. An empty object gives nothing.
+    Args:
+        lists: Receives the names of list attributes, which are omitted. If None, a list is an error.
+
+    Raises:
+        ValueRefused: A value is invalid, a name is empty or duplicated, or objects nest deeper than DEPTH_MAX.
     """
     flat: dict[str, Value] = {}
     _flatten(nested, "", flat, 0, lists)
@@ -50,7 +52,7 @@ def _flatten(
 
 
 def check_value(name: str, value: object) -> Value:
-    """Return the value if an attribute may hold it; raise ValueRefused if not."""
+    """Return the value if it is valid for an attribute, and raise ValueRefused otherwise."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, str):
@@ -70,7 +72,7 @@ def check_value(name: str, value: object) -> Value:
 
 
 def is_unicode(text: str) -> bool:
-    """Return whether a string can be encoded: it holds no lone surrogates."""
+    """Return whether a string can be encoded as UTF-8, that is, whether it has no lone surrogates."""
     if text.isascii():
         return True
     try:
