@@ -161,7 +161,7 @@ def main(arguments: list[str] | None = None) -> int:
         told = 0
         for _ in range(options.repeats):
             begin = time.process_time()
-            told = fold_all(rule, stream).told
+            told = fold_all(rule, stream).emitted
             best = min(best, time.process_time() - begin)
         figures[f"{name}_us"] = round(best / options.matches * 1e6, 2)
         figures[f"{name}_bytes"] = memory_a_key(rule, stream[: 10 * options.keys])

@@ -18,7 +18,7 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
     Raises:
         RefusedError: `of` forms a cycle or names an unknown condition, or the filter selects a condition without `of`.
     """
-    circle = _circle(definition, known)
+    circle = _cycle(definition, known)
     if circle:
         raise RefusedError(f"conditions cannot take each other's results: {' of '.join(circle)}", code="circle")
     for name in definition.of:
@@ -30,18 +30,18 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
             raise RefusedError(reason, code="of")
 
 
-def _circle(definition: Definition, known: Mapping[str, Definition]) -> list[str]:
+def _cycle(definition: Definition, known: Mapping[str, Definition]) -> list[str]:
     """Return the names on a cycle of `of` references through this definition, or [] if there is none."""
-    ways = [[definition.name, source] for source in definition.of]
+    paths = [[definition.name, source] for source in definition.of]
     seen = set()
-    while ways:
-        way = ways.pop()
-        last = way[-1]
+    while paths:
+        path = paths.pop()
+        last = path[-1]
         if last == definition.name:
-            return way
+            return path
         if last in known and last not in seen:
             seen.add(last)
-            ways += [[*way, source] for source in known[last].of]
+            paths += [[*path, source] for source in known[last].of]
     return []
 
 

@@ -38,7 +38,7 @@ NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
 """Maximum size of a condition's filter and rule. Every change sends all definitions to every connection point."""
-SOURCES_MOST: Final = 16
+MAX_SOURCES: Final = 16
 UNRESTRICTED: Final = "all"
 NOTICES: Final = ("restarted", "full", "ended")
 """Result types that report a condition's own status. They are not passed on to conditions chained with `of`."""
@@ -101,9 +101,9 @@ def shared_name(encoded: bytes | None) -> str:
 
 def check_request(frame: Define) -> None:
     """Validate the names and sizes in a Define frame. Raises FilterError or RefusedError."""
-    if len(frame.of) > SOURCES_MOST:
-        reason = f"'of' names {len(frame.of)} conditions, the limit is {SOURCES_MOST}"
-        raise RefusedError(reason, code="too_many", limit=SOURCES_MOST)
+    if len(frame.of) > MAX_SOURCES:
+        reason = f"'of' names {len(frame.of)} conditions, the limit is {MAX_SOURCES}"
+        raise RefusedError(reason, code="too_many", limit=MAX_SOURCES)
     if frame.action != "list":
         for name in (frame.name, *frame.of):
             _check_name(name)

@@ -70,8 +70,8 @@ class ConditionRunner:
         self._frame_results = min(frame_results, FRAME_RESULTS)
         self._waiting: deque[QueuedResult] = deque()
         """Results that have not been published yet."""
-        self._underway: deque[QueuedResult] = deque()
-        self._underway_bytes = self._window = self._window_bytes = 0
+        self._in_flight: deque[QueuedResult] = deque()
+        self._in_flight_bytes = self._window = self._window_bytes = 0
         self._following: int | None = None
         """The sequence number required of the next publication on this connection; None before the first."""
 
@@ -139,7 +139,7 @@ class ConditionRunner:
                     keys=keys if any(keys) else [],
                 )
             )
-        if self._waiting and not self._underway and self._following not in (None, self._waiting[0].number):
+        if self._waiting and not self._in_flight and self._following not in (None, self._waiting[0].number):
             # The queue's quota dropped some results. Reconnect, because only a new connection may skip sequence
             # numbers.
             out.append(frames.Goodbye())
@@ -158,21 +158,21 @@ class ConditionRunner:
                 break
             batch.append(result)
             batch_bytes += size
-            self._underway.append(self._waiting.popleft())
-            self._underway_bytes += size
+            self._in_flight.append(self._waiting.popleft())
+            self._in_flight_bytes += size
             self._following = result.number + 1
         return batch
 
     def _has_credit(self, size: int) -> bool:
-        fits = not self._underway or self._underway_bytes + size <= self._window_bytes
-        return fits and len(self._underway) < self._window
+        fits = not self._in_flight or self._in_flight_bytes + size <= self._window_bytes
+        return fits and len(self._in_flight) < self._window
 
     def _settle(self, upto: int) -> list[frames.ClientFrame]:
         """Return the frame that removes the acknowledged results from the session's queue."""
         position = 0
-        while self._underway and self._underway[0].number <= upto:
-            result = self._underway.popleft()
-            self._underway_bytes -= len(result.publication.payload)
+        while self._in_flight and self._in_flight[0].number <= upto:
+            result = self._in_flight.popleft()
+            self._in_flight_bytes -= len(result.publication.payload)
             if result.failure is None:
                 position = result.position
             else:

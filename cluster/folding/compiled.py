@@ -38,14 +38,14 @@ from cluster.folding.expression import (
     Tested,
     ValueNode,
 )
-from cluster.folding.windows import NEVER, Kept, Members, NewestValue, SlidingWindow, Tally
+from cluster.folding.windows import NEVER, Accumulator, Members, NewestValue, SlidingWindow, Tally
 from cluster.language import geo
 from cluster.language.context import Context, ContextName, bound_predicate, names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate
 
 Attributes = Mapping[str, Any]
-Memory = list[Kept]
+Memory = list[Accumulator]
 Evaluator = Callable[[Attributes, Memory], Any]
 
 _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
@@ -71,13 +71,13 @@ class RowMemory:
 
     Args:
         nodes: The expressions, which share accumulators for identical function calls.
-        most: Maximum number of values in a window, and of distinct values counted by `how_many`.
+        limit: Maximum number of values in a window, and of distinct values counted by `how_many`.
         context: The values of `$names`, looked up on every evaluation.
     """
 
-    def __init__(self, *nodes: Node | None, most: int, context: Context) -> None:
+    def __init__(self, *nodes: Node | None, limit: int, context: Context) -> None:
         self._context = context
-        self._most = most
+        self._limit = limit
         self._functions: list[RowFunction] = []
         self._places: dict[str, int] = {}
         for node in expression.walk(*nodes):
@@ -109,17 +109,17 @@ class RowMemory:
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
         """Update the accumulators with a reading. Raises RefusedError if a window is full."""
-        for kept, function, operand in zip(memory, self._functions, self._operands, strict=True):
-            if type(kept) is NewestValue:
+        for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):
+            if type(accumulator) is NewestValue:
                 assert isinstance(function, LastValue | LastTold)
                 value = attributes.get(function.name)
                 if value is not None:
-                    kept.newest = value
-            elif type(kept) is Members:
+                    accumulator.newest = value
+            elif type(accumulator) is Members:
                 assert isinstance(function, HowMany)
                 name = attributes.get(function.name)
                 if name is not None:
-                    kept.set(name, True if operand is None else operand(attributes, memory), self._most)
+                    accumulator.set(name, True if operand is None else operand(attributes, memory), self._limit)
             else:
                 assert isinstance(function, Aggregate)
                 number = 1 if operand is None else operand(attributes, memory)
@@ -127,43 +127,43 @@ class RowMemory:
                     number = None if number is None else 1
                 if type(number) is not int and type(number) is not float:
                     continue
-                if type(kept) is SlidingWindow:
-                    kept.add(function.function, at_us, number, self._most)
+                if type(accumulator) is SlidingWindow:
+                    accumulator.add(function.function, at_us, number, self._limit)
                 else:
-                    assert type(kept) is Tally
-                    kept.add(number)
+                    assert type(accumulator) is Tally
+                    accumulator.add(number)
 
     def expire(self, memory: Memory, at_us: int) -> None:
         """Evict expired values from the sliding windows. A value with timestamp t expires at t + span."""
         for place, function, span_us in self._windows:
-            kept = memory[place]
-            assert type(kept) is SlidingWindow
-            kept.expire(function, at_us - span_us)
+            accumulator = memory[place]
+            assert type(accumulator) is SlidingWindow
+            accumulator.expire(function, at_us - span_us)
 
     def next_us(self, memory: Memory) -> int:
         """Return the time at which the next value expires from a window, or NEVER if all windows are empty."""
         soonest = NEVER
         for place, _, span_us in self._windows:
-            kept = memory[place]
-            assert type(kept) is SlidingWindow
-            soonest = min(soonest, kept.oldest_us + span_us)
+            accumulator = memory[place]
+            assert type(accumulator) is SlidingWindow
+            soonest = min(soonest, accumulator.oldest_us + span_us)
         return soonest
 
-    def told(self, memory: Memory) -> None:
+    def record_result(self, memory: Memory) -> None:
         """Record that a result was emitted: `told(x)` now returns the current value of `last(x)`."""
-        for kept in memory:
-            if type(kept) is NewestValue:
-                kept.told = kept.newest
+        for accumulator in memory:
+            if type(accumulator) is NewestValue:
+                accumulator.told = accumulator.newest
 
     def size(self, memory: Memory) -> int:
         """Estimate the memory used by the accumulators, in bytes."""
         total = 0
-        for kept in memory:
+        for accumulator in memory:
             total += 64
-            if type(kept) is SlidingWindow:
-                total += 80 * len(kept)
-            elif type(kept) is Members:
-                total += 150 * len(kept.satisfied)
+            if type(accumulator) is SlidingWindow:
+                total += 80 * len(accumulator)
+            elif type(accumulator) is Members:
+                total += 150 * len(accumulator.satisfied)
         return total
 
     # Compilation ---------------------------------------------------------------------------------------------------
@@ -257,7 +257,7 @@ class RowMemory:
         return _joined([self._condition(one) for one in node.operands], decisive=isinstance(node, AnyOf))
 
 
-def _new(function: RowFunction) -> Kept:
+def _new(function: RowFunction) -> Accumulator:
     if isinstance(function, LastValue | LastTold):
         return NewestValue()
     if isinstance(function, HowMany):

@@ -21,8 +21,8 @@ import msgspec
 
 from cluster.folding.compiled import NOTHING, Attributes, RowMemory
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
-from cluster.folding.windows import NEVER, Kept
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
+from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
 
 OFF, PENDING, ON, ENDING = range(4)
@@ -37,7 +37,7 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
     since_us: int = 0
     """The time at which the condition started or, in state ENDING, ended."""
     newest: Arrival | None = None
-    memory: list[Kept] = msgspec.field(default_factory=list)
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
 class ConditionRule(Rule):
@@ -45,7 +45,7 @@ class ConditionRule(Rule):
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.when is not None
-        self._memory = RowMemory(query.when, query.until, most=limits.parts, context=context)
+        self._memory = RowMemory(query.when, query.until, limit=limits.parts, context=context)
         self._when = self._memory.compile(query.when)
         self._until = None if query.until is None else self._memory.compile(query.until)
         self._lasting_us = query.lasting or 0
@@ -55,30 +55,30 @@ class ConditionRule(Rule):
         """Return the initial state for a new key."""
         return ConditionRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Update the key's state with a reading, and evaluate the condition."""
         row.newest = arrival
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
-        return self._judge(row, attributes, at_us)
+        return self._evaluate(row, attributes, at_us)
 
-    def fire(self, row: ConditionRow, at_us: int) -> list[Told]:
+    def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         """Complete a PENDING or ENDING state that has timed out, then expire old window values and re-evaluate."""
-        told = self._end_state(row, at_us)
+        results = self._end_state(row, at_us)
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
-            return told + self._judge(row, NOTHING, at_us)
+            return results + self._evaluate(row, NOTHING, at_us)
         row.due_us = row.state_us
-        return told
+        return results
 
-    def _judge(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[Told]:
-        told: list[Told] = []
+    def _evaluate(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[RuleResult]:
+        results: list[RuleResult] = []
         if row.state == OFF or row.state == ENDING:
             if self._when(attributes, row.memory) is True:
                 if row.state == OFF:
                     row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
-                    told = self._end_state(row, at_us)
+                    results = self._end_state(row, at_us)
                 else:
                     row.state, row.state_us = ON, NEVER
         elif self._is_over(row, attributes):
@@ -86,22 +86,22 @@ class ConditionRule(Rule):
                 row.state, row.state_us = OFF, NEVER
             else:
                 row.state, row.state_us, row.since_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
-                told = self._end_state(row, at_us)
+                results = self._end_state(row, at_us)
         row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
-        return told
+        return results
 
     def _is_over(self, row: ConditionRow, attributes: Attributes) -> bool:
         if self._until is None:
             return self._when(attributes, row.memory) is False
         return self._until(attributes, row.memory) is True
 
-    def _end_state(self, row: ConditionRow, at_us: int) -> list[Told]:
+    def _end_state(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         if row.state_us > at_us:
             return []
         entered = row.state == PENDING
         row.state, row.state_us = (ON, NEVER) if entered else (OFF, NEVER)
-        self._memory.told(row.memory)
-        return [Told("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
+        self._memory.record_result(row.memory)
+        return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
 
     def postpone(self, row: ConditionRow, by_us: int) -> bool:
         """Postpone the `lasting` or `ended_for` deadline. Window values still expire at their original times."""
@@ -115,7 +115,7 @@ class ConditionRule(Rule):
         """Return whether the key's state equals the initial state."""
         return row.state == OFF and not self._memory.used
 
-    def forgettable(self, row: ConditionRow) -> bool:
+    def is_evictable(self, row: ConditionRow) -> bool:
         """Return whether the condition is off. A key with an active condition is never evicted for being idle."""
         return row.state == OFF
 
@@ -133,8 +133,8 @@ class ConditionRule(Rule):
         """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest) + self._memory.size(row.memory)
 
-    def current(self, row: ConditionRow) -> list[Told]:
+    def current(self, row: ConditionRow) -> list[RuleResult]:
         """Return an "entered" result if the key's condition is active."""
         if row.state not in (ON, ENDING):
             return []
-        return [Told("entered", row.time_us, row.newest, since_us=row.since_us)]
+        return [RuleResult("entered", row.time_us, row.newest, since_us=row.since_us)]

@@ -185,6 +185,6 @@ def walk(*nodes: Node | None) -> Iterator[Node]:
         waiting.extend(reversed(children(node)))
 
 
-def looks_back(*nodes: Node | None) -> bool:
+def is_stateful(*nodes: Node | None) -> bool:
     """Return whether any of the expressions uses a stateful function: `last`, `told`, `how_many` or an aggregate."""
     return any(isinstance(node, RowFunction) for node in walk(*nodes))

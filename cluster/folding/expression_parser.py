@@ -269,7 +269,7 @@ def _numeric(node: Node, position: int) -> ValueNode:
 
 
 def _check_stateless(node: Node, position: int) -> None:
-    if expression.looks_back(node):
+    if expression.is_stateful(node):
         raise FilterError("last, told, how_many and aggregates cannot be nested", position=position)
 
 

@@ -33,7 +33,7 @@ from cluster.folding.periods import PeriodRow, PeriodRule
 from cluster.folding.query import Query
 from cluster.folding.quota import QuotaRow, QuotaRule
 from cluster.folding.report import ReportRow, ReportRule, RunningReportRow, RunningReportRule
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, Told
+from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, RuleResult
 from cluster.folding.silence import SilenceRow, SilenceRule, WatchedConditionRule, WatchedRow
 from cluster.folding.top import TopRow, TopRule
 from cluster.folding.windows import NEVER
@@ -46,7 +46,7 @@ AHEAD_US = 60 * SECOND
 """How far an event time may be ahead of the wall clock. Otherwise one sensor's bad clock would close every window."""
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
-TIMERS_FEW = 64
+TIMER_SLACK = 64
 """The timer heap is rebuilt when it has this many entries more than four times the number of keys."""
 ONE_KEY = key_of_values(())
 FORMAT = 1
@@ -61,6 +61,7 @@ class FoldState(msgspec.Struct, array_like=True):
     """The FORMAT number of the release that wrote the state."""
     query: str
     told: int
+    """Number of results emitted so far."""
     clock_us: int
     is_full: bool
     rows: dict[Key, AnyRow]
@@ -116,13 +117,13 @@ class Fold:
         self.query = query
         self.limits = limits or FoldLimits()
         self.rows: dict[Key, AnyRow] = {}
-        self.told = self.keyless = self.size = 0
+        self.emitted = self.keyless = self.size = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
         self._own_size = FOLD_SIZE + CHARACTER_SIZE * len(query.text)
         self.clock_us = 0 if query.at is not None else since_us
         """The rule's clock. All timers up to this time have fired."""
         self._budget = budget or FoldBudget(self.limits.keys, NEVER)
-        self._weigh_itself()
+        self._charge_base_size()
         self._context = context
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
@@ -144,7 +145,7 @@ class Fold:
 
     # Input ---------------------------------------------------------------------------------------------------------
 
-    def take(self, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[Told]:
+    def take(self, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
         """Process a reading that matched the subscription's filter, and return the results. `now_us` is wall-clock
         time.
 
@@ -152,17 +153,17 @@ class Fold:
             RefusedError: A state limit was exceeded, so later results would be wrong.
         """
         clock_us = self.clock_us
-        told: list[Told] = []
+        results: list[RuleResult] = []
         if self.query.at is None:
             own_us = min(arrival.time_us, now_us)
         else:
             own = attributes.get(self.query.at)
             if own is None or isinstance(own, str | bool) or not -FARTHEST_US < own * SECOND <= now_us + AHEAD_US:
                 self.keyless += 1
-                return told
+                return results
             own_us = round(own * SECOND)
             if not self.query.ordered:
-                told = self._pass(own_us - (self.query.late or 0))
+                results = self._advance_clock(own_us - (self.query.late or 0))
         is_late = own_us < clock_us
         self.last_key = None
         if self.query.ordered and not is_late:
@@ -171,19 +172,19 @@ class Fold:
             if self.changes is not None:
                 self.changes.waiting[arrival] = own_us
             if self.query.at is not None:
-                told = self._pass(own_us - (self.query.late or 0))
+                results = self._advance_clock(own_us - (self.query.late or 0))
             elif len(self._waiting) > self.limits.parts:
                 # the buffer is full: process the oldest reading early instead of dropping it
-                told = self._next_waiting()
+                results = self._next_waiting()
         else:
-            told += self._fold(own_us, arrival, attributes, is_late)
-        return self._numbered(told)
+            results += self._fold(own_us, arrival, attributes, is_late)
+        return self._numbered(results)
 
-    def advance(self, clock_us: int) -> list[Told]:
+    def advance(self, clock_us: int) -> list[RuleResult]:
         """Advance the rule's clock, and return the results of the timers and buffered readings that become due."""
         if self.query.at is not None:
             return []
-        return self._numbered(self._pass(clock_us))
+        return self._numbered(self._advance_clock(clock_us))
 
     def pause(self, begin_us: int, end_us: int) -> None:
         """Exclude an outage, when no reading could arrive, from the `silent`, `lasting` and `ended_for` timers."""
@@ -194,14 +195,14 @@ class Fold:
             if self._rule.postpone(row, end_us - begin_us) and self.changes is not None:
                 self.changes.rows[key] = None
 
-    def current(self) -> list[Told]:
+    def current(self) -> list[RuleResult]:
         """Return results that restate the current state, such as active alarms, with new sequence numbers."""
-        told = []
+        results = []
         for key, row in self.rows.items():
             for one in self._rule.current(row):
                 one.key = None if self._per is None else key
-                told.append(one)
-        return self._numbered(told)
+                results.append(one)
+        return self._numbered(results)
 
     def describe(self, key: Key | None, now_us: int) -> str:
         """Describe a key's state for a user who asks why there was no result. `key` is a value of `last_key`."""
@@ -222,30 +223,30 @@ class Fold:
 
     # Timers and rows -----------------------------------------------------------------------------------------------
 
-    def _pass(self, clock_us: int) -> list[Told]:
+    def _advance_clock(self, clock_us: int) -> list[RuleResult]:
         """Advance the clock, and process the due timers and buffered readings.
 
         Timers can be due even if the clock does not move, because a late reading can set one in the past.
         """
         clock_us = max(clock_us, self.clock_us)
-        told: list[Told] = []
+        results: list[RuleResult] = []
         while self._waiting and self._waiting[0][0] <= clock_us:
-            told += self._next_waiting()
-        told += self._fire(clock_us)
+            results += self._next_waiting()
+        results += self._fire(clock_us)
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
-            self._forget(clock_us)
-        return told
+            self._evict_idle(clock_us)
+        return results
 
-    def _next_waiting(self) -> list[Told]:
+    def _next_waiting(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, attributes, _ = heappop(self._waiting)
         if self.changes is not None:
             self.changes.waiting[arrival] = None
         return self._fire(own_us) + self._fold(own_us, arrival, attributes, False)
 
-    def _fire(self, until_us: int) -> list[Told]:
+    def _fire(self, until_us: int) -> list[RuleResult]:
         """Fire the timers of all keys up to `until_us`, in time order."""
-        told: list[Told] = []
+        results: list[RuleResult] = []
         while self._timers and self._timers[0][0] <= until_us:
             due_us, key = heappop(self._timers)
             if self._scheduled.get(key) != due_us:
@@ -253,24 +254,24 @@ class Fold:
             del self._scheduled[key]
             row = self.rows[key]
             if row.due_us == due_us:
-                told += self._fire_row(row, key)
+                results += self._fire_row(row, key)
                 if self._rule.is_empty(row):
                     self._remove(key, row)
                     continue
-                self._weigh(row)
+                self._update_size(row)
             self._schedule(key, row)
-        return told
+        return results
 
-    def _fire_row(self, row: AnyRow, key: Key) -> list[Told]:
+    def _fire_row(self, row: AnyRow, key: Key) -> list[RuleResult]:
         if self.changes is not None:
             self.changes.step(key, row.due_us, None)
         row.time_us = max(row.time_us, row.due_us)
-        told = self._rule.fire(row, row.due_us)
-        for one in told:
+        results = self._rule.fire(row, row.due_us)
+        for one in results:
             one.key = None if self._per is None else key
-        return told
+        return results
 
-    def _fold(self, own_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool) -> list[Told]:
+    def _fold(self, own_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool) -> list[RuleResult]:
         """Update the key's state with a reading, and return the results."""
         key = ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
         if key is None:
@@ -279,21 +280,21 @@ class Fold:
         self.last_key = key
         known = self.rows.get(key)
         row: AnyRow = known if known is not None else self._rule.new(own_us)
-        before: list[Told] = []
+        before: list[RuleResult] = []
         at_us = own_us
         if not self._rule.by_clock:
             at_us = max(own_us, row.time_us)
             while row.due_us <= at_us:
                 before += self._fire_row(row, key)
         row.time_us = max(row.time_us, at_us)
-        told = self._rule.take(row, arrival, attributes, at_us)
-        for one in told:
+        results = self._rule.take(row, arrival, attributes, at_us)
+        for one in results:
             one.late = is_late
             if self._per is not None:
                 one.key = key
         is_empty = self._rule.is_empty(row)
-        if known is None and not is_empty and not (len(self.rows) < self.limits.keys and self._budget.has_room):
-            told = [] if self._is_full else [Told("full", at_us, key=key)]
+        if known is None and not is_empty and not (len(self.rows) < self.limits.keys and self._budget.has_capacity):
+            results = [] if self._is_full else [RuleResult("full", at_us, key=key)]
             self._is_full = True
         elif known is None and not is_empty:
             self._keep(key, row)
@@ -302,11 +303,11 @@ class Fold:
         elif known is not None:
             if self.changes is not None:
                 self.changes.step(key, at_us, arrival)
-            self._weigh(row)
+            self._update_size(row)
             self._schedule(key, row)
-        return before + told if before else told
+        return before + results if before else results
 
-    def _weigh_itself(self) -> None:
+    def _charge_base_size(self) -> None:
         self.size += self._own_size
         self._budget.add(0, self._own_size)
 
@@ -315,7 +316,7 @@ class Fold:
         if self.changes is not None:
             self.changes.rows[key] = None
         self._budget.add(1, 0)
-        self._weigh(row)
+        self._update_size(row)
         self._schedule(key, row)
 
     def _remove(self, key: Key, row: AnyRow) -> None:
@@ -326,7 +327,7 @@ class Fold:
         self.size -= row.size
         self._budget.add(-1, -row.size)
 
-    def _weigh(self, row: AnyRow) -> None:
+    def _update_size(self, row: AnyRow) -> None:
         size = self._rule.size(row)
         if size != row.size:
             self.size += size - row.size
@@ -337,25 +338,25 @@ class Fold:
         if row.due_us < self._scheduled.get(key, NEVER):
             self._scheduled[key] = row.due_us
             heappush(self._timers, (row.due_us, key))
-            if len(self._timers) > 4 * len(self.rows) + TIMERS_FEW:
+            if len(self._timers) > 4 * len(self.rows) + TIMER_SLACK:
                 # Most heap entries are stale (a flapping condition adds one per change), so rebuild the heap.
                 self._scheduled = {key: row.due_us for key, row in self.rows.items() if row.due_us < NEVER}
                 self._timers = [(due_us, key) for key, due_us in self._scheduled.items()]
                 heapify(self._timers)
 
-    def _forget(self, clock_us: int) -> None:
+    def _evict_idle(self, clock_us: int) -> None:
         """Evict the keys that have been idle for `limits.forget_us` and have no pending timer."""
         self._sweep_us = clock_us + self.limits.forget_us // 8
         before_us = clock_us - self.limits.forget_us
         for key, row in [one for one in self.rows.items() if one[1].time_us <= before_us]:
-            if row.due_us == NEVER and self._rule.forgettable(row):
+            if row.due_us == NEVER and self._rule.is_evictable(row):
                 self._remove(key, row)
 
-    def _numbered(self, told: list[Told]) -> list[Told]:
-        for one in told:
-            self.told += 1
-            one.number = self.told
-        return told
+    def _numbered(self, results: list[RuleResult]) -> list[RuleResult]:
+        for one in results:
+            self.emitted += 1
+            one.number = self.emitted
+        return results
 
     def close(self) -> None:
         """Discard the state, and release its share of the memory budget."""
@@ -367,7 +368,7 @@ class Fold:
     def head(self) -> FoldState:
         """Return the serialisable state without the per-key rows and the buffered readings."""
         pause, parts = self._rule.pause, self.limits.parts
-        return FoldState(FORMAT, self.query.text, self.told, self.clock_us, self._is_full, {}, [], pause, parts)
+        return FoldState(FORMAT, self.query.text, self.emitted, self.clock_us, self._is_full, {}, [], pause, parts)
 
     def waiting(self) -> list[tuple[int, Arrival]]:
         """Return the reorder buffer's contents as (timestamp, reading), in processing order."""
@@ -390,11 +391,11 @@ class Fold:
         if found.format != FORMAT or found.query != self.query.text:
             raise ValueError("the state is of another query or format")
         if steps:
-            self._repeat(found, steps)
+            self._replay(found, steps)
         self.close()
-        self._weigh_itself()
+        self._charge_base_size()
         self._rule.set_pause(found.pause)
-        self.told, self.clock_us, self._is_full = found.told, found.clock_us, found.is_full
+        self.emitted, self.clock_us, self._is_full = found.told, found.clock_us, found.is_full
         if self.query.at is None:
             # otherwise a rule that is restored every few days would never evict idle keys
             self._sweep_us = found.clock_us
@@ -405,7 +406,7 @@ class Fold:
             attributes = _attributes.decode(one.payload)
             heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
 
-    def _repeat(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+    def _replay(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
         """Replay logged inputs with the limits that applied then. Their results were already emitted, and are
         dropped.
         """

@@ -22,7 +22,7 @@ from cluster.language.printer import literal_text, name_text
 from cluster.language.tree import Scalar
 
 Key = bytes
-PARTS_MOST = 8
+MAX_KEY_PARTS = 8
 METRES_PER_DEGREE = math.pi * geo.EARTH_RADIUS_METRES / 180
 
 _BEFORE_DATE_LINE = 180 - 1e-9
@@ -143,8 +143,10 @@ def parse_per(parser: ExpressionParser) -> Per:
         return Per(())
     parts = [_part(parser)]
     while parser.accept(","):
-        if len(parts) == PARTS_MOST:
-            raise FilterError(f"a key of more than {PARTS_MOST} parts", position=parser.position, limit=PARTS_MOST)
+        if len(parts) == MAX_KEY_PARTS:
+            raise FilterError(
+                f"a key of more than {MAX_KEY_PARTS} parts", position=parser.position, limit=MAX_KEY_PARTS
+            )
         parts.append(_part(parser))
     return Per(tuple(parts))
 

@@ -11,8 +11,8 @@ import msgspec
 
 from cluster.folding.compiled import RowMemory
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told
-from cluster.folding.windows import Kept
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult
+from cluster.folding.windows import Accumulator
 from cluster.language.context import Context
 
 
@@ -20,7 +20,7 @@ class OnlyRow(FoldRow, array_like=True, tag=16):
     """The per-key state of an `only` rule. `has_told` is set once a reading has been passed."""
 
     has_told: bool = False
-    memory: list[Kept] = msgspec.field(default_factory=list)
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
 class OnlyRule(Rule):
@@ -28,7 +28,7 @@ class OnlyRule(Rule):
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.only is not None
-        self._memory = RowMemory(query.only, most=limits.parts, context=context)
+        self._memory = RowMemory(query.only, limit=limits.parts, context=context)
         self._only = self._memory.compile(query.only)
         self._told_names = self._memory.told_names
 
@@ -36,7 +36,7 @@ class OnlyRule(Rule):
         """Return the initial state for a new key."""
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Update the key's state with a reading, and emit the reading if the condition holds."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -48,8 +48,8 @@ class OnlyRule(Rule):
             return []
         if self._memory.used:
             row.has_told = True
-            self._memory.told(row.memory)
-        return [Told("reading", at_us, arrival)]
+            self._memory.record_result(row.memory)
+        return [RuleResult("reading", at_us, arrival)]
 
     def is_empty(self, row: OnlyRow) -> bool:
         """Return whether the condition is stateless, so that the key needs no row."""

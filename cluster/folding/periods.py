@@ -14,8 +14,8 @@ import msgspec
 from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
-from cluster.folding.windows import NEVER, Kept
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
+from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
 
 
@@ -30,7 +30,7 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
     """The arrival index for the next reading."""
     count: int = 0
     bytes: int = 0
-    memory: list[Kept] = msgspec.field(default_factory=list)
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
 class PeriodRule(Rule):
@@ -38,32 +38,32 @@ class PeriodRule(Rule):
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.every is not None
-        self._every_us, self._most = query.every, limits.parts
+        self._every_us, self._limit = query.every, limits.parts
         self._latest = query.latest
-        self._memory = RowMemory(query.urgent, most=limits.parts, context=context)
+        self._memory = RowMemory(query.urgent, limit=limits.parts, context=context)
         self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
 
     def new(self, at_us: int) -> PeriodRow:
         """Return an empty buffer. This rule has a single key."""
         return PeriodRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: PeriodRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: PeriodRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Buffer a reading, or emit it if it is urgent. A full buffer is flushed early, so nothing is lost."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         if self._urgent is not None and self._urgent(attributes, row.memory) is True:
-            told = self._release(row, [arrival.publisher], at_us)
-            told.append(Told("urgent", at_us, arrival))
-            self._memory.told(row.memory)
-            return told
+            results = self._release(row, [arrival.publisher], at_us)
+            results.append(RuleResult("urgent", at_us, arrival))
+            self._memory.record_result(row.memory)
+            return results
         if self._latest is not None:
             self._replace(row, arrival, attributes.get(self._latest))
         row.held.setdefault(arrival.publisher, {})[row.next_place] = arrival
         row.next_place += 1
         row.count += 1
         row.bytes += size_of(arrival)
-        if row.count >= self._most:
+        if row.count >= self._limit:
             return self._release(row, list(row.held), at_us)
         if row.due_us == NEVER:
             row.due_us = (at_us // self._every_us + 1) * self._every_us
@@ -80,7 +80,7 @@ class PeriodRule(Rule):
             row.bytes -= size_of(old)
         row.places[key] = arrival.publisher, row.next_place
 
-    def _release(self, row: PeriodRow, publishers: list[str], at_us: int) -> list[Told]:
+    def _release(self, row: PeriodRow, publishers: list[str], at_us: int) -> list[RuleResult]:
         """Emit the buffered readings of these publishers, in arrival order."""
         released = [one for publisher in publishers for one in row.held.pop(publisher, {}).items()]
         if len(publishers) > 1:
@@ -93,9 +93,9 @@ class PeriodRule(Rule):
         elif row.places:
             gone = {place for place, _ in released}
             row.places = {name: one for name, one in row.places.items() if one[1] not in gone}
-        return [Told("reading", at_us, arrival) for _, arrival in released]
+        return [RuleResult("reading", at_us, arrival) for _, arrival in released]
 
-    def fire(self, row: PeriodRow, at_us: int) -> list[Told]:
+    def fire(self, row: PeriodRow, at_us: int) -> list[RuleResult]:
         """Flush the buffer at the end of the period."""
         return self._release(row, list(row.held), at_us)
 
@@ -103,7 +103,7 @@ class PeriodRule(Rule):
         """Return whether the buffer is empty and `urgent` keeps no state."""
         return not row.count and not self._memory.used
 
-    def forgettable(self, row: PeriodRow) -> bool:
+    def is_evictable(self, row: PeriodRow) -> bool:
         """Return whether the buffer is empty."""
         return not row.count
 

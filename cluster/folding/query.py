@@ -41,11 +41,11 @@ COMMON_OPTIONS = ("ordered", "at", "late", "shared")
 """The options that every rule accepts."""
 NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
 """The mandatory options of each rule."""
-TOP_MOST = 1000
-AT_MOST_MOST = 1_000_000
-EXPECTED_MOST = 10_000
-SHOWN_MOST = 16
-PANES_MOST = 10_000
+MAX_TOP = 1000
+MAX_AT_MOST = 1_000_000
+MAX_EXPECTED = 10_000
+MAX_SHOWN = 16
+MAX_PANES = 10_000
 """Maximum ratio of `within` to `every` in a `show` rule."""
 
 
@@ -121,7 +121,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
             assert isinstance(cell, GridCell), "a box is of cells"
             box = self.expect
             cells = cell.cells(box.south, box.west, box.north, box.east)
-            return [key_of_values(one) for one in islice(cells, EXPECTED_MOST + 1)]
+            return [key_of_values(one) for one in islice(cells, MAX_EXPECTED + 1)]
         return []
 
 
@@ -136,9 +136,9 @@ def checked(query: Query) -> Query:
     for name in NEEDED.get(rule, ()):
         if getattr(query, name) is None:
             raise FilterError(_missing(rule, name))
-    if rule == "only" and query.per is None and expression.looks_back(query.only):
+    if rule == "only" and query.per is None and expression.is_stateful(query.only):
         raise FilterError(_missing("only' with last, told or an aggregate", "per"))
-    if query.by is not None and expression.looks_back(query.by):
+    if query.by is not None and expression.is_stateful(query.by):
         raise FilterError("'by' ranks a reading by itself: last, told, how_many and aggregates can't stand there")
     if query.expect is not None:
         _check_expected(query)
@@ -162,8 +162,8 @@ def _check_expected(query: Query) -> None:
     if isinstance(query.expect, ExpectedBox):
         if len(parts) != 1 or not isinstance(parts[0], GridCell):
             raise FilterError("'expect box(...)' needs 'per cell(...)'")
-        if len(query.expected_keys()) > EXPECTED_MOST:
-            raise FilterError(f"the box has more than {EXPECTED_MOST} cells", limit=EXPECTED_MOST)
+        if len(query.expected_keys()) > MAX_EXPECTED:
+            raise FilterError(f"the box has more than {MAX_EXPECTED} cells", limit=MAX_EXPECTED)
     elif len(parts) != 1 or isinstance(parts[0], GridCell):
         raise FilterError("'expect' with values needs 'per' with one attribute or publisher()")
 
@@ -177,8 +177,8 @@ def _check_shown(query: Query) -> None:
     if query.every is not None and query.within is not None:
         if query.within % query.every:
             raise FilterError("'within' must be a multiple of 'every'")
-        if query.within // query.every > PANES_MOST:
-            raise FilterError(f"'within' may be {PANES_MOST} times 'every' at most", limit=PANES_MOST)
+        if query.within // query.every > MAX_PANES:
+            raise FilterError(f"'within' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
 
 
 def shown_name(aggregate: Aggregate) -> str:

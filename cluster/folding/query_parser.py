@@ -8,12 +8,12 @@ from cluster.errors import FilterError
 from cluster.folding.expression_parser import ExpressionParser
 from cluster.folding.keys import parse_per
 from cluster.folding.query import (
-    AT_MOST_MOST,
     COMMON_OPTIONS,
+    MAX_AT_MOST,
+    MAX_SHOWN,
+    MAX_TOP,
     OPTIONS,
     RULES,
-    SHOWN_MOST,
-    TOP_MOST,
     ExpectedBox,
     ExpectedKeys,
     Query,
@@ -27,7 +27,7 @@ from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
 TIMES = ("lasting", "ended_for", "silent", "every", "within", "late")
 CONDITIONS = ("when", "until", "urgent", "only")
-COUNTS = {"top": TOP_MOST, "at_most": AT_MOST_MOST}
+COUNTS = {"top": MAX_TOP, "at_most": MAX_AT_MOST}
 NAMES = ("distinct", "latest", "at")
 
 
@@ -87,13 +87,13 @@ def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) ->
         fields[name] = True
 
 
-def _count(parser: ExpressionParser, name: str, most: int) -> int:
+def _count(parser: ExpressionParser, name: str, limit: int) -> int:
     position = parser.position
     found = parser.literal()
     if type(found) is not int or found < 1:
         raise FilterError(f"{name!r} needs a number of readings, 1 or more", position=position)
-    if found > most:
-        raise FilterError(f"{name!r} may be {most} at most", position=position, limit=most)
+    if found > limit:
+        raise FilterError(f"{name!r} may be {limit} at most", position=position, limit=limit)
     return found
 
 
@@ -118,8 +118,8 @@ def _shown(parser: ExpressionParser) -> tuple[Shown, ...]:
     found: list[Shown] = []
     while True:
         position = parser.position
-        if len(found) == SHOWN_MOST:
-            raise FilterError(f"more than {SHOWN_MOST} values", position=position, limit=SHOWN_MOST)
+        if len(found) == MAX_SHOWN:
+            raise FilterError(f"more than {MAX_SHOWN} values", position=position, limit=MAX_SHOWN)
         aggregate = parser.aggregate()
         try:
             name = parser.name() if parser.accept_word("as") else shown_name(aggregate)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 
@@ -28,16 +28,16 @@ class QuotaRule(Rule):
         """Return the initial state for a new key."""
         return QuotaRow(time_us=at_us)
 
-    def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Emit the reading if the key has quota left in this period."""
         if row.due_us == NEVER:
             row.given, row.due_us = 0, (at_us // self._within_us + 1) * self._within_us
         if row.given == self._at_most:
             return []
         row.given += 1
-        return [Told("reading", at_us, arrival)]
+        return [RuleResult("reading", at_us, arrival)]
 
-    def fire(self, row: QuotaRow, at_us: int) -> list[Told]:
+    def fire(self, row: QuotaRow, at_us: int) -> list[RuleResult]:
         """Reset the key's count at the end of the period."""
         row.given, row.due_us = 0, NEVER
         return []

@@ -25,7 +25,7 @@ from cluster.folding.rows import Arrival
 HEAD, ROW, WAITING = b"h", b"r", b"w"
 SMALL_ROW_BYTES = 512
 """A key's state up to this size is always rewritten as a whole, without a log of inputs."""
-STEPS_MOST = 1000
+MAX_STEPS = 1000
 """Maximum number of inputs logged after a row's snapshot. This bounds the replay time."""
 
 FoldRecord = tuple[bytes, int, bytes]
@@ -42,7 +42,7 @@ class _LargeRow:
     """The log capacity left before a large row needs a new snapshot, and the last part number written."""
 
     bytes_left: int
-    steps_left: int = STEPS_MOST
+    steps_left: int = MAX_STEPS
     part: int = 0
 
 

@@ -14,8 +14,8 @@ import msgspec
 from cluster.folding.compiled import RowMemory
 from cluster.folding.expression import Aggregate
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text
-from cluster.folding.windows import NEVER, Kept, Tally
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.folding.windows import NEVER, Accumulator, Tally
 from cluster.language.context import Context
 
 
@@ -38,8 +38,8 @@ class ReportRule(Rule):
         assert query.every is not None
         self._every_us = query.every
         self._panes = (query.within or query.every) // query.every
-        self._most = limits.parts
-        memory = RowMemory(most=limits.parts, context=context)
+        self._limit = limits.parts
+        memory = RowMemory(limit=limits.parts, context=context)
         self._shown = [
             (
                 one.name,
@@ -53,7 +53,7 @@ class ReportRule(Rule):
         """Return the initial state for a new key."""
         return ReportRow(time_us=at_us, reported=0)
 
-    def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the partial aggregates of its period."""
         period = max(at_us // self._every_us, row.reported)
         pane = row.panes.get(period)
@@ -68,7 +68,7 @@ class ReportRule(Rule):
                 tally.add(value)
         return []
 
-    def fire(self, row: ReportRow, at_us: int) -> list[Told]:
+    def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
         end = at_us // self._every_us
         row.reported = end
@@ -88,7 +88,7 @@ class ReportRule(Rule):
                 total.join(tally)
         row.due_us = max(min(row.panes) + 1, end + 1) * self._every_us if row.panes else NEVER
         values = {name: tally.result(function) for tally, (name, function, _) in zip(joined, self._shown, strict=True)}
-        return [Told("report", at_us, values=values)]
+        return [RuleResult("report", at_us, values=values)]
 
     def is_empty(self, row: ReportRow) -> bool:
         """Return whether the key has no readings left to report."""
@@ -106,7 +106,7 @@ class ReportRule(Rule):
 class RunningReportRow(FoldRow, array_like=True, tag=18):
     """The per-key state of a `show` rule without `every`: its running aggregates."""
 
-    memory: list[Kept] = msgspec.field(default_factory=list)
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
 class RunningReportRule(Rule):
@@ -115,18 +115,20 @@ class RunningReportRule(Rule):
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
         nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
-        self._memory = RowMemory(*nodes, most=limits.parts, context=context)
+        self._memory = RowMemory(*nodes, limit=limits.parts, context=context)
         self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
 
     def new(self, at_us: int) -> RunningReportRow:
         """Return the initial state for a new key."""
         return RunningReportRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the key's aggregates, and emit them."""
         self._memory.expire(row.memory, at_us)
         self._memory.add(row.memory, attributes, at_us)
-        return [Told("report", at_us, values={name: value(attributes, row.memory) for name, value in self._shown})]
+        return [
+            RuleResult("report", at_us, values={name: value(attributes, row.memory) for name, value in self._shown})
+        ]
 
     def is_empty(self, row: RunningReportRow) -> bool:
         """Return False, because the aggregates include at least one reading."""

@@ -26,7 +26,7 @@ class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
     payload: bytes
 
 
-class Told(msgspec.Struct, gc=False):
+class RuleResult(msgspec.Struct, gc=False):
     """A result that a rule emits to its subscriber."""
 
     what: str
@@ -83,26 +83,26 @@ class FoldLimits(msgspec.Struct, frozen=True):
 class FoldBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
-    Usage is also charged to the parent budget `wider`, if there is one.
+    Usage is also charged to the `parent` budget, if there is one.
     """
 
-    def __init__(self, keys_most: int, size_most: int, wider: FoldBudget | None = None) -> None:
+    def __init__(self, max_keys: int, max_size: int, parent: FoldBudget | None = None) -> None:
         self.keys = self.size = 0
-        self._keys_most, self._size_most, self._wider = keys_most, size_most, wider
+        self._max_keys, self._max_size, self._parent = max_keys, max_size, parent
 
     def add(self, keys: int, size: int) -> None:
         """Charge keys and bytes to this budget and its parent. Negative amounts release them."""
         self.keys += keys
         self.size += size
-        if self._wider is not None:
-            self._wider.add(keys, size)
+        if self._parent is not None:
+            self._parent.add(keys, size)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether this budget and its parent allow another key."""
-        if self.keys >= self._keys_most or self.size >= self._size_most:
+        if self.keys >= self._max_keys or self.size >= self._max_size:
             return False
-        return self._wider is None or self._wider.has_room
+        return self._parent is None or self._parent.has_capacity
 
 
 def seconds_text(microseconds: int) -> str:
@@ -110,10 +110,10 @@ def seconds_text(microseconds: int) -> str:
     return f"{max(microseconds, 0) / 1_000_000:,.1f} s"
 
 
-def overflow(what: str, most: int) -> RefusedError:
+def overflow(what: str, limit: int) -> RefusedError:
     """Return the error that ends a rule whose state exceeds a limit, because its later results would be wrong."""
     return RefusedError(
-        f"more than {most} {what}: make the time shorter, or the filter narrower", code="fold", limit=most
+        f"more than {limit} {what}: make the time shorter, or the filter narrower", code="fold", limit=limit
     )
 
 
@@ -148,11 +148,11 @@ class Rule:
         """Mark the key as listed in `expect`, so that it is watched before its first reading."""
         raise NotImplementedError
 
-    def take(self, row: Any, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: Any, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Update the key's state with a reading, and return the results. Earlier timers have already fired."""
         raise NotImplementedError
 
-    def fire(self, row: Any, at_us: int) -> list[Told]:
+    def fire(self, row: Any, at_us: int) -> list[RuleResult]:
         """Handle the key's timer, which is due at `at_us`. Set the next `row.due_us`, and return the results."""
         raise NotImplementedError
 
@@ -160,7 +160,7 @@ class Rule:
         """Return whether the key's state equals the initial state, so that its row can be deleted."""
         raise NotImplementedError
 
-    def forgettable(self, row: Any) -> bool:
+    def is_evictable(self, row: Any) -> bool:
         """Return whether the key may be evicted after a long idle time."""
         return True
 
@@ -172,6 +172,6 @@ class Rule:
         """Describe the key's state for a user who asks why a reading produced no result."""
         raise NotImplementedError
 
-    def current(self, row: Any) -> list[Told]:
+    def current(self, row: Any) -> list[RuleResult]:
         """Return results that restate the key's current state, such as an active alarm."""
         return []

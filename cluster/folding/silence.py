@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster.folding.condition import ConditionRow, ConditionRule
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, seconds_text, size_of
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 
@@ -36,17 +36,17 @@ class SilenceRule(Rule):
         """Mark the key as listed in `expect`, so that it is never evicted."""
         row.is_expected = True
 
-    def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Restart the key's silence timer, and emit "back" if the key was silent."""
-        told = [Told("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
+        results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
         row.heard_us, row.is_silent, row.newest = at_us, False, arrival
         row.due_us = self.deadline(at_us, self._silent_us)
-        return told
+        return results
 
-    def fire(self, row: SilenceRow, at_us: int) -> list[Told]:
+    def fire(self, row: SilenceRow, at_us: int) -> list[RuleResult]:
         """Mark the key as silent, and emit "silent"."""
         row.is_silent, row.due_us = True, NEVER
-        return [Told("silent", at_us, row.newest, since_us=row.heard_us)]
+        return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
         """Postpone the key's silence timer, unless it has already fired."""
@@ -59,7 +59,7 @@ class SilenceRule(Rule):
         """Return False, because the key's state is needed to detect silence."""
         return False
 
-    def forgettable(self, row: SilenceRow) -> bool:
+    def is_evictable(self, row: SilenceRow) -> bool:
         """Return whether the key may be evicted, which is the case unless `expect` lists it."""
         return not row.is_expected
 
@@ -71,9 +71,9 @@ class SilenceRule(Rule):
         """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest)
 
-    def current(self, row: SilenceRow) -> list[Told]:
+    def current(self, row: SilenceRow) -> list[RuleResult]:
         """Return a "silent" result if the key is currently silent."""
-        return [Told("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
+        return [RuleResult("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
 
 
 class WatchedRow(FoldRow, array_like=True, tag=12, kw_only=True):
@@ -100,22 +100,22 @@ class WatchedConditionRule(Rule):
         """Mark the key as listed in `expect`, so that it is never evicted."""
         row.silence.is_expected = True
 
-    def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Pass a reading to the silence detector, then to the condition."""
-        told = self.silence.take(row.silence, arrival, attributes, at_us)
-        told += self.condition.take(row.condition, arrival, attributes, at_us)
+        results = self.silence.take(row.silence, arrival, attributes, at_us)
+        results += self.condition.take(row.condition, arrival, attributes, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
-        return told
+        return results
 
-    def fire(self, row: WatchedRow, at_us: int) -> list[Told]:
+    def fire(self, row: WatchedRow, at_us: int) -> list[RuleResult]:
         """Fire the condition's timer and the silence timer, whichever are due."""
-        told: list[Told] = []
+        results: list[RuleResult] = []
         if row.condition.due_us <= at_us:
-            told += self.condition.fire(row.condition, at_us)
+            results += self.condition.fire(row.condition, at_us)
         if row.silence.due_us <= at_us:
-            told += self.silence.fire(row.silence, at_us)
+            results += self.silence.fire(row.silence, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
-        return told
+        return results
 
     def set_pause(self, pause: tuple[int, int]) -> None:
         """Record the most recent outage in both the condition and the silence detector."""
@@ -131,9 +131,9 @@ class WatchedConditionRule(Rule):
         """Return False, because the key's state is needed to detect silence."""
         return False
 
-    def forgettable(self, row: WatchedRow) -> bool:
+    def is_evictable(self, row: WatchedRow) -> bool:
         """Return whether the key may be evicted: its condition is off and `expect` does not list it."""
-        return self.condition.forgettable(row.condition) and self.silence.forgettable(row.silence)
+        return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def describe(self, row: WatchedRow, now_us: int) -> str:
         """Describe the key's condition and the time since its latest reading."""
@@ -144,6 +144,6 @@ class WatchedConditionRule(Rule):
         """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self.condition.size(row.condition) + ROW_SIZE
 
-    def current(self, row: WatchedRow) -> list[Told]:
+    def current(self, row: WatchedRow) -> list[RuleResult]:
         """Return "entered" if the key's condition is active, and "silent" if the key is silent."""
         return self.condition.current(row.condition) + self.silence.current(row.silence)

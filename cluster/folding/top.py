@@ -19,7 +19,7 @@ import msgspec
 from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, Told, overflow, size_of
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, overflow, size_of
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 from cluster.language.tree import INTEGER_LOWEST
@@ -58,17 +58,17 @@ class TopRule(Rule):
         assert query.top is not None
         assert query.by is not None
         assert query.within is not None
-        self._top, self._within_us, self._most = query.top, query.within, limits.parts
+        self._top, self._within_us, self._limit = query.top, query.within, limits.parts
         self._distinct = query.distinct
         self._sign = -1 if query.descending else 1
-        self._memory = RowMemory(most=limits.parts, context=context)
+        self._memory = RowMemory(limit=limits.parts, context=context)
         self._by = self._memory.compile(query.by)
 
     def new(self, at_us: int) -> TopRow:
         """Return the initial state for a new key."""
         return TopRow(time_us=at_us)
 
-    def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[Told]:
+    def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Rank a reading. It is ignored if its score is not a number, or if it lacks the `distinct` attribute."""
         value = self._by(attributes, [])
         if type(value) is not int and type(value) is not float:
@@ -92,11 +92,11 @@ class TopRule(Rule):
             candidates[place:] = [new, *kept]
         else:
             candidates.append(new)
-        if len(candidates) > self._most:
-            raise overflow("readings compete for a place", self._most)
+        if len(candidates) > self._limit:
+            raise overflow("readings compete for a place", self._limit)
         row.bytes += size_of(arrival)
         row.due_us = min(row.due_us, at_us + self._within_us)
-        return self._judge(row, at_us) if place < self._top or self._distinct is not None else []
+        return self._emit_new(row, at_us) if place < self._top or self._distinct is not None else []
 
     def _remains(self, one: Candidate, new: Candidate) -> bool:
         """Record that `new` ranks at least as high as `one`, and return whether `one` can still reach the top k."""
@@ -108,26 +108,26 @@ class TopRule(Rule):
         one.outranked_by.add(new.name)
         return len(one.outranked_by) < self._top
 
-    def fire(self, row: TopRow, at_us: int) -> list[Told]:
+    def fire(self, row: TopRow, at_us: int) -> list[RuleResult]:
         """Drop expired candidates, and emit those that move up into the top k."""
         begin = at_us - self._within_us
         left = [one for one in row.candidates if one.time_us > begin]
-        told: list[Told] = []
+        results: list[RuleResult] = []
         if len(left) < len(row.candidates):
             row.candidates = left
             row.bytes = sum(size_of(one.arrival) for one in left)
-            told = self._judge(row, at_us)
+            results = self._emit_new(row, at_us)
         row.due_us = min((one.time_us for one in left), default=NEVER - self._within_us) + self._within_us
-        return told
+        return results
 
-    def _judge(self, row: TopRow, at_us: int) -> list[Told]:
+    def _emit_new(self, row: TopRow, at_us: int) -> list[RuleResult]:
         """Emit the top k candidates that have not been emitted yet."""
-        told = []
+        results = []
         for rank, one in enumerate(self._first(row), 1):
             if not one.given:
                 one.given = True
-                told.append(Told("reading", at_us, one.arrival, rank=rank))
-        return told
+                results.append(RuleResult("reading", at_us, one.arrival, rank=rank))
+        return results
 
     def _first(self, row: TopRow) -> list[Candidate]:
         if self._distinct is None:
@@ -154,6 +154,8 @@ class TopRule(Rule):
         """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + row.bytes + 150 * len(row.candidates)
 
-    def current(self, row: TopRow) -> list[Told]:
+    def current(self, row: TopRow) -> list[RuleResult]:
         """Return the current top k as results, best first."""
-        return [Told("reading", row.time_us, one.arrival, rank=rank) for rank, one in enumerate(self._first(row), 1)]
+        return [
+            RuleResult("reading", row.time_us, one.arrival, rank=rank) for rank, one in enumerate(self._first(row), 1)
+        ]

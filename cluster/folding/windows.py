@@ -35,13 +35,13 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
     def __len__(self) -> int:
         return len(self.older) + len(self.newer)
 
-    def add(self, function: str, time_us: int, value: Number, most: int) -> None:
-        """Append a value. Timestamps must not decrease. Raises RefusedError if the window already has `most` values."""
-        if len(self.older) + len(self.newer) >= most:
+    def add(self, function: str, time_us: int, value: Number, limit: int) -> None:
+        """Append a value. Timestamps must not decrease. Raises RefusedError if the window has `limit` values."""
+        if len(self.older) + len(self.newer) >= limit:
             raise RefusedError(
-                f"a window of more than {most} values: make its time shorter, or its filter narrower",
+                f"a window of more than {limit} values: make its time shorter, or its filter narrower",
                 code="fold_window",
-                limit=most,
+                limit=limit,
             )
         self.newer_total = combined(function, self.newer_total, value) if self.newer else value
         self.newer_times.append(time_us)
@@ -132,20 +132,20 @@ class Members(msgspec.Struct, array_like=True, tag=4):
     satisfied: dict[Scalar, bool] = msgspec.field(default_factory=dict)
     count: int = 0
 
-    def set(self, name: Scalar, satisfied: bool | None, most: int) -> None:
+    def set(self, name: Scalar, satisfied: bool | None, limit: int) -> None:
         """Record a sensor's latest result. An unknown result (None) keeps the previous one, or False for a new
         sensor.
         """
         before = self.satisfied.get(name)
-        if before is None and len(self.satisfied) >= most:
-            raise RefusedError(f"how_many counts {most} at most", code="fold_window", limit=most)
+        if before is None and len(self.satisfied) >= limit:
+            raise RefusedError(f"how_many counts {limit} at most", code="fold_window", limit=limit)
         after = bool(before) if satisfied is None else satisfied
         if after is not before:
             self.satisfied[name] = after
             self.count += after - bool(before)
 
 
-Kept = SlidingWindow | Tally | NewestValue | Members
+Accumulator = SlidingWindow | Tally | NewestValue | Members
 
 
 def combined(function: str, one: Number, other: Number) -> Number:

@@ -175,8 +175,8 @@ def _to_change(node: Explanation, wanted: tuple[bool | None, ...]) -> tuple[Expl
 
 
 def _lines(node: Explanation, indent: str, mark: str) -> list[str]:
-    told = _short(node.text) + f"  -- {_short(node.detail)}" if node.kind == "predicate" else node.kind
-    lines = [f"{indent}{mark}{WORDS[node.value]:<8}{told}"]
+    described = _short(node.text) + f"  -- {_short(node.detail)}" if node.kind == "predicate" else node.kind
+    lines = [f"{indent}{mark}{WORDS[node.value]:<8}{described}"]
     for place, operand in enumerate(node.operands):
         lines += _lines(operand, indent + "  ", "* " if place in node.decided_by else "  ")
     return lines
@@ -235,9 +235,9 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
 def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
     """Describe how `value` differs from a look-alike string in `asked`. Return "" if there is no look-alike."""
     for one in asked:
-        told = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
-        if told is not None:
-            return f"{name_text(name)} only looks the same, it has {told}: "
+        described = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
+        if described is not None:
+            return f"{name_text(name)} only looks the same, it has {described}: "
     return ""
 
 

@@ -44,11 +44,11 @@ from cluster.language.normal import (
 )
 from cluster.language.printer import name_text
 
-NAMES_KEPT = 1000
+MAX_NAMES = 1000
 """Maximum number of attribute names that `Seen` tracks."""
 COMPARED = 8
 """Number of known names, the most similar first, that are compared in detail with a misspelt name."""
-MISFITS_TOLD = 3
+MAX_MISFITS = 3
 """Maximum number of mismatched attributes reported for one filter."""
 
 KINDS = (NULL, BOOL, NUMBER, STRING)
@@ -78,7 +78,7 @@ class Seen(msgspec.Struct, array_like=True):
                 continue
             counts = names.get(name)
             if counts is None:
-                if len(names) >= NAMES_KEPT:
+                if len(names) >= MAX_NAMES:
                     self.more = True
                     continue
                 counts = names[name] = [0, 0, 0, 0]
@@ -92,7 +92,7 @@ class Seen(msgspec.Struct, array_like=True):
             counts = self.names.get(name)
             if counts is not None:
                 self.names[name] = [mine + more for mine, more in zip(counts, theirs, strict=True)]
-            elif len(self.names) < NAMES_KEPT:
+            elif len(self.names) < MAX_NAMES:
                 self.names[name] = list(theirs)
             else:
                 self.more = True
@@ -127,8 +127,10 @@ class Misfit(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         name, count = name_text(self.attribute), f"{self.readings:,}"
         if not self.having:
-            told = f"of {count} readings none has {name}" if self.readings > 1 else f"the only reading has no {name}"
-            return f"{told}. Did you mean {name_text(self.alike)}?" if self.alike else told
+            described = (
+                f"of {count} readings none has {name}" if self.readings > 1 else f"the only reading has no {name}"
+            )
+            return f"{described}. Did you mean {name_text(self.alike)}?" if self.alike else described
         if not self.wanted:
             return f"all of {count} readings have {name}, and the filter asks for those without it"
         where = f"all of {count} readings" if self.having == self.readings else f"all {self.having:,} readings with it"
@@ -170,8 +172,8 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
     never = {name: mask for name, mask in wanted.items() if not mask & seen.kinds(name)}
     if not never and not possible:
         never = min(failing, key=len)
-    told = sorted(never.items(), key=lambda one: one[0] in seen.names)[:MISFITS_TOLD]
-    return Fit(possible, tuple(_misfit(name, mask, seen) for name, mask in told), seen.readings)
+    reported = sorted(never.items(), key=lambda one: one[0] in seen.names)[:MAX_MISFITS]
+    return Fit(possible, tuple(_misfit(name, mask, seen) for name, mask in reported), seen.readings)
 
 
 def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
@@ -214,13 +216,13 @@ def name_like(name: str, names: Iterable[str]) -> str:
     return skeletons[near[0]] if near else ""
 
 
-@lru_cache(2 * NAMES_KEPT)
+@lru_cache(2 * MAX_NAMES)
 def _pieces(skeleton: str) -> frozenset[str]:
     """Return the set of a name's characters and bigrams."""
     return frozenset((*skeleton, *map("".join, pairwise(skeleton))))
 
 
-@lru_cache(2 * NAMES_KEPT)
+@lru_cache(2 * MAX_NAMES)
 def _skeleton(name: str) -> str:
     plain = unicodedata.normalize("NFKD", name).casefold()
     return "".join(one for one in plain if not unicodedata.combining(one)).translate(_ALIKE)

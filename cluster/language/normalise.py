@@ -76,28 +76,28 @@ class _Expansion:
         self._limit = limit
         self._merges_left = limit * _MERGES_PER_CONJUNCTION
 
-    def expand(self, node: Tree, question: int) -> list[Draft]:
+    def expand(self, node: Tree, outcome: int) -> list[Draft]:
         if isinstance(node, (And, Or)):
-            answers = [self.expand(operand, question) for operand in node.operands]
-            if isinstance(node, And) == (question in (_TRUE, _NOT_FALSE)):
-                return self._product(answers)
-            return self.within_limit([draft for answer in answers for draft in answer])
+            expansions = [self.expand(operand, outcome) for operand in node.operands]
+            if isinstance(node, And) == (outcome in (_TRUE, _NOT_FALSE)):
+                return self._product(expansions)
+            return self.within_limit([draft for expansion in expansions for draft in expansion])
         if isinstance(node, Not):
-            return self.expand(node.operand, _OPPOSITE[question])
+            return self.expand(node.operand, _OPPOSITE[outcome])
         if isinstance(node, IsNotTrue):
             # `is not true` is never unknown, so "false" and "not true" are the same outcome for it.
-            return self.expand(node.operand, _NOT_TRUE if question in (_TRUE, _NOT_FALSE) else _TRUE)
-        drafts = where_true(node) if question in (_TRUE, _NOT_FALSE) else where_false(node)
-        return drafts + where_unknown(node) if question in (_NOT_TRUE, _NOT_FALSE) else drafts
+            return self.expand(node.operand, _NOT_TRUE if outcome in (_TRUE, _NOT_FALSE) else _TRUE)
+        drafts = where_true(node) if outcome in (_TRUE, _NOT_FALSE) else where_false(node)
+        return drafts + where_unknown(node) if outcome in (_NOT_TRUE, _NOT_FALSE) else drafts
 
-    def _product(self, answers: list[list[Draft]]) -> list[Draft]:
-        answers.sort(key=len)
+    def _product(self, expansions: list[list[Draft]]) -> list[Draft]:
+        expansions.sort(key=len)
         product: list[Draft] = [{}]
-        for answer in answers:
-            if not answer:
+        for expansion in expansions:
+            if not expansion:
                 return []
-            self._spend(len(product) * len(answer))
-            merged = [self._merge(one, other) for one in product for other in answer]
+            self._spend(len(product) * len(expansion))
+            merged = [self._merge(one, other) for one in product for other in expansion]
             product = self.within_limit([draft for draft in merged if draft is not None])
         return product
 

@@ -35,9 +35,9 @@ def with_slack(exact: Tree, *, widens: bool) -> Tree:
     return exact
 
 
-def is_within_slack(exact: Tree, filed: Tree, *, widens: bool) -> bool:
+def is_within_slack(exact: Tree, indexed: Tree, *, widens: bool) -> bool:
     """Return whether the indexed predicate still passes everything that the exact one does, and not far more."""
-    inner, outer = (exact, filed) if widens else (filed, exact)
+    inner, outer = (exact, indexed) if widens else (indexed, exact)
     if isinstance(inner, NearPoint) and isinstance(outer, NearPoint):
         apart = geo.metres_between(
             inner.centre_latitude, inner.centre_longitude, outer.centre_latitude, outer.centre_longitude
@@ -50,4 +50,4 @@ def is_within_slack(exact: Tree, filed: Tree, *, widens: bool) -> bool:
             and outer.north - outer.south <= LOOSEST * (inner.north - inner.south)
             and outer.east - outer.west <= LOOSEST * (inner.east - inner.west)
         )
-    return repr(exact) == repr(filed)  # compare reprs, because the nodes for `x == 1` and `x == true` are equal
+    return repr(exact) == repr(indexed)  # compare reprs, because the nodes for `x == 1` and `x == true` are equal

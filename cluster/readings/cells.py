@@ -215,7 +215,7 @@ class Column(dict[str, Value | Odd]):
         self.gaps: set[str] = set()
         """The cached cells that are empty."""
 
-    def forget(self) -> None:
+    def trim_cache(self) -> None:
         """Clear the cache if it has grown beyond its limit."""
         if len(self) > self._known or self._held > self._known * KNOWN_LENGTH:
             self._held = 0

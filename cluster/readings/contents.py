@@ -22,7 +22,7 @@ from cluster.readings.source import DAMAGED, ReadingsError, open_binary, size_by
 LINE_BYTES_MAX = 1 << 20
 """Longer lines are rejected without being buffered. This equals the default frame size limit."""
 
-LOOK_BYTES: Final = 8 << 20
+SAMPLE_BYTES: Final = 8 << 20
 """Uncompressed bytes sampled to detect a file's format (under a second of work). Later mismatches are reported."""
 
 PIPE_BYTES: Final = 1 << 20
@@ -91,7 +91,7 @@ class Contents:
         found = bytearray()
         with disk, contents:
             try:
-                while len(found) < LOOK_BYTES and (chunk := _read(contents, LOOK_BYTES - len(found))):
+                while len(found) < SAMPLE_BYTES and (chunk := _read(contents, SAMPLE_BYTES - len(found))):
                     found += chunk
             except DAMAGED as error:
                 if b"\n" not in found:

@@ -169,7 +169,7 @@ class MadridYear:
         stations = self._stations(report)
         files = []
         for path in [self._only] if self._only else _candidates(self._folder, report):
-            file = _look(path, report)
+            file = _inspect(path, report)
             if file is not None:
                 files.append(file)
         if not files:
@@ -314,7 +314,7 @@ def _lines(path: Path, report: ReadingsReport) -> Iterator[tuple[int, str]]:
         report.trouble(path.name, 0, f"damaged, what follows line {number} is lost: {error}")
 
 
-def _look(path: Path, report: ReadingsReport) -> _File | None:
+def _inspect(path: Path, report: ReadingsReport) -> _File | None:
     """Read a file's header and first valid date. If it is not a data file, report that and return None."""
     lines = _lines(path, report)
     columns = None

@@ -95,23 +95,23 @@ class TableForm:
 
     def __str__(self) -> str:
         """Describe the format, such as `semicolons, decimal commas, names in line 4`; "" for plain CSV."""
-        said = []
+        parts = []
         if self.encoding == "cp1252":
-            said.append("Windows-1252")
+            parts.append("Windows-1252")
         elif self.encoding.startswith("utf-16"):
-            said.append("UTF-16")
+            parts.append("UTF-16")
         elif not self.encoding.startswith("utf"):
-            said.append(self.encoding)
+            parts.append(self.encoding)
         if self.separator != self.usual:
-            said.append(SEPARATORS.get(self.separator, f"{self.separator!r} between fields"))
+            parts.append(SEPARATORS.get(self.separator, f"{self.separator!r} between fields"))
         if any(column is not None and "," in column.decimal for column in self.columns):
-            said.append("decimal commas")
+            parts.append("decimal commas")
         if self.names_line != 1:
-            said.append(f"names in line {self.names_line}")
-        return ", ".join([*said, *self.notes])
+            parts.append(f"names in line {self.names_line}")
+        return ", ".join([*parts, *self.notes])
 
 
-def look(text: str, encoding: str, options: TableOptions, source: str) -> TableForm:
+def detect_form(text: str, encoding: str, options: TableOptions, source: str) -> TableForm:
     """Detect a CSV file's format from its initial text, which may end in the middle of a row.
 
     Raises:
@@ -144,9 +144,9 @@ def _separator(text: str, options: TableOptions, source: str) -> tuple[str, str,
 
     A first line such as `sep=;`, which spreadsheets write, sets the separator and is skipped.
     """
-    told = re.match(r"\ufeff?\"?sep=(.)\"?[,;\t]*(?:\r\n|\r|\n)", text, re.IGNORECASE)
-    if told is not None:
-        return text[told.end() :], options.separator or told[1], 1
+    declared = re.match(r"\ufeff?\"?sep=(.)\"?[,;\t]*(?:\r\n|\r|\n)", text, re.IGNORECASE)
+    if declared is not None:
+        return text[declared.end() :], options.separator or declared[1], 1
     if options.separator is not None:
         return text, options.separator, 0
     fits: dict[str, tuple[float, int, list[str]]] = {}

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import cast
 
 from cluster.readings.cells import EMPTY, IS_NAME, Odd
-from cluster.readings.contents import LINE_BYTES_MAX, LOOK_BYTES, Blocks, Contents, encoding_of
+from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Contents, encoding_of
 from cluster.readings.json_lines import JsonLinesFile, parse_json_line
 from cluster.readings.rows import read_rows
 from cluster.readings.source import Publication, ReadingsError, ReadingsReport
-from cluster.readings.table_form import TableForm, TableOptions, look
+from cluster.readings.table_form import TableForm, TableOptions, detect_form
 from cluster.readings.values import ValueRefused
 
 __all__ = ["LINE_BYTES_MAX", "CsvFile", "JsonLinesFile", "parse_json_line"]
@@ -42,9 +42,9 @@ class CsvFile:
         except LookupError as error:
             raise ReadingsError(f"{path}: {error}") from error
         end = max(text.rfind("\n"), text.rfind("\r")) + 1
-        if len(first) >= LOOK_BYTES and end:
+        if len(first) >= SAMPLE_BYTES and end:
             text = text[:end]  # drop the truncated last line
-        self.form: TableForm = look(text, encoding, options, str(path))
+        self.form: TableForm = detect_form(text, encoding, options, str(path))
         if self._name.lower().removesuffix(".gz").endswith(".tsv"):
             self.form.usual = "\t"
 
@@ -89,7 +89,7 @@ class _Pass:
             self._progress.fraction = self._blocks.fraction
             for column in self._columns:
                 if column is not None:
-                    column.forget()
+                    column.trim_cache()
             for publication in self._quick(rows, lines) or self._careful(rows, lines):
                 report.rows += 1
                 report.values += 1

@@ -17,14 +17,16 @@ from cluster.folding.expression_parser import ExpressionParser
 from cluster.folding.fold import Fold
 from cluster.folding.printer import expression_text
 from cluster.folding.query_parser import parse_query
-from cluster.folding.rows import Arrival, Told
+from cluster.folding.rows import Arrival, RuleResult
 from cluster.language.evaluate import evaluate
 from tests.properties.test_language import filters, random_attributes
 
 SECOND = 1_000_000
 
 
-def play(text: str, readings: list[tuple[int, dict[str, object]]], rng: random.Random, late: int = 5) -> list[Told]:
+def play(
+    text: str, readings: list[tuple[int, dict[str, object]]], rng: random.Random, late: int = 5
+) -> list[RuleResult]:
     """Return what a fold tells of readings (second, attributes) while its clock is up to `late` seconds behind.
 
     Now and then the state is written and read again.

@@ -19,7 +19,7 @@ def result_settled_early(replace):
 
     def publish(self):
         out = original(self)
-        return [*out, frames.Consumed(self._underway[-1].position)] if self._underway else out
+        return [*out, frames.Consumed(self._in_flight[-1].position)] if self._in_flight else out
 
     replace(ConditionRunner, "_publish", publish)
 

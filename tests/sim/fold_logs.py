@@ -21,7 +21,7 @@ from cluster.connection_point.rules.folds import Folds
 from cluster.folding import records
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_of_values
-from cluster.folding.rows import Arrival, Told
+from cluster.folding.rows import Arrival, RuleResult
 from tests.properties.test_folding import condition
 from tests.sim.client import require
 
@@ -40,7 +40,7 @@ class Log:
     """
 
     taken: list[tuple[Arrival, dict[str, Any]]] = field(default_factory=list)
-    told: list[Told] = field(default_factory=list)
+    told: list[RuleResult] = field(default_factory=list)
     late: bool = False
     pauses: list[tuple[int, int, int]] = field(default_factory=list)
     is_complete: bool = False

@@ -125,7 +125,7 @@ def timers_not_made_from_rows(replace: Replace) -> None:
 
 @mutant("the steps behind a large row are not taken again", seeds=40, scenario="folds_homes")
 def steps_not_repeated(replace: Replace) -> None:
-    replace(Fold, "_repeat", lambda *_: None)
+    replace(Fold, "_replay", lambda *_: None)
 
 
 @mutant("how far publishers were taken is not written for what folds take", seeds=40, scenario="folds_homes")
@@ -168,7 +168,7 @@ def move_forgets_the_rows(replace: Replace) -> None:
 
 @mutant("a move forgets how much was told", seeds=40, scenario="folds_moves")
 def move_forgets_the_numbers(replace: Replace) -> None:
-    _moved_with(replace, told=0)
+    _moved_with(replace, emitted=0)
 
 
 @mutant("the new home folds again what the former one took", seeds=40, scenario="folds_moves")

@@ -301,7 +301,7 @@ class Listeners:
             fold = folds[number].fold
             assert fold is not None, "no limit was reached"
             told = one.numbers.get(number, 0)
-            require(told == fold.told, f"{one.name} was told {told} of {fold.told} by {rule}")
+            require(told == fold.emitted, f"{one.name} was told {told} of {fold.emitted} by {rule}")
             log = self.logs.of(fold)
             log.is_complete = True
             due = [(told.what, told.arrival.sequence if told.arrival else 0) for told in log.told]

@@ -40,7 +40,7 @@ from cluster.errors import FilterError, RefusedError
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Told
+from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, RuleResult
 from cluster.messages import ValidPublication
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns
@@ -173,15 +173,15 @@ class Folds:
 
     def _tell_restarted(self, folded: FoldedSubscription) -> None:
         assert folded.fold is not None, "it has just begun"
-        folded.fold.told = 1
+        folded.fold.emitted = 1
         self._counters["fold_restarts"] += 1
-        self._push(folded.session, folded.number, [Told("restarted", self._clock.time_us, number=1)])
+        self._push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
     def tell_failures(self, session: Session) -> None:
         """Tell a client that resumes a durable session which rules have ended; it may be another program."""
         for number, folded in session.folds.items():
             if folded.failure is not None:
-                self._push(session, number, [Told("ended", self._clock.time_us, values=folded.failure)])
+                self._push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
 
     def tell_again(self, session: Session, frame: TellAgain) -> int:
         """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
@@ -282,7 +282,7 @@ class Folds:
         """Fold what was valid when the subscription was opened, before everything that came since."""
         folded = session.folds[number]
         self.store.changed(folded)
-        told: list[Told] = []
+        told: list[RuleResult] = []
         for one in publications:
             arrival = Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload)
             told += self._take(folded, arrival, _attributes.decode(one.payload))
@@ -300,10 +300,10 @@ class Folds:
         if told:
             self._push(folded.session, folded.number, told)
 
-    def _fold_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> list[Told]:
+    def _fold_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> list[RuleResult]:
         return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
 
-    def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
+    def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[RuleResult]:
         """Fold a live reading, or keep it for later."""
         rules = folded.session.rules
         if folded.fold is None or rules.are_stopped:
@@ -323,7 +323,7 @@ class Folds:
             return self._fold_all(folded, backlog.take())
         return []
 
-    def _take(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[Told]:
+    def _take(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[RuleResult]:
         fold = folded.fold
         if fold is None:
             return []
@@ -336,7 +336,7 @@ class Folds:
             folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(folded)
             self.store.changed(folded)
-            return [Told("ended", self._clock.time_us, number=fold.told + 1, values=folded.failure)]
+            return [RuleResult("ended", self._clock.time_us, number=fold.emitted + 1, values=folded.failure)]
         folded.note(arrival, fold.last_key)
         self.schedule(folded)
         return found
@@ -400,11 +400,11 @@ class Folds:
 
     # What is told ----------------------------------------------------------------------------------------------------
 
-    def _push(self, session: Session, number: int, told: list[Told], *, initial: bool = False) -> None:
+    def _push(self, session: Session, number: int, told: list[RuleResult], *, initial: bool = False) -> None:
         (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
         self._table.touched[session.key & SESSION_MASK] = session
 
-    def _chunk(self, number: int, told: list[Told], *, initial: bool = False) -> Chunk:
+    def _chunk(self, number: int, told: list[RuleResult], *, initial: bool = False) -> Chunk:
         """Return what a fold tells as notifications."""
         self._counters["told"] += len(told)
         runs: dict[tuple[str, int, int], int] = {}

@@ -11,7 +11,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.query_parser import parse_query
-from cluster.folding.rows import Arrival, FoldLimits, Told
+from cluster.folding.rows import Arrival, FoldLimits, RuleResult
 from cluster.language import parse
 
 SECOND = 1_000_000
@@ -33,7 +33,7 @@ def play(
     until: float = 10**6,
     filter: str = "true",
     limits: FoldLimits | None = None,
-) -> list[Told]:
+) -> list[RuleResult]:
     """Return what the fold tells of these readings (time in seconds, attributes), and of the clock after them.
 
     Between any two readings the state goes through its encoded form, as when a connection point starts again.
@@ -58,21 +58,21 @@ def play(
     return told
 
 
-def changes(told: Iterable[Told]) -> list[str]:
+def changes(told: Iterable[RuleResult]) -> list[str]:
     """Return "entered 780" for each, with the key before the time if there is one that tells something."""
     return [f"{one.what} {one.at_us / SECOND:g}" for one in told]
 
 
-def numbers(told: Iterable[Told]) -> list[str]:
+def numbers(told: Iterable[RuleResult]) -> list[str]:
     """Return "entered #2": what, and the place of the reading in the stream."""
     return [f"{one.what} #{one.arrival.sequence}" for one in told if one.arrival is not None]
 
 
-def given(told: Iterable[Told]) -> list[tuple[float, int]]:
+def given(told: Iterable[RuleResult]) -> list[tuple[float, int]]:
     """Return (time, place of the reading in the stream) for each."""
     return [(one.at_us / SECOND, one.arrival.sequence) for one in told if one.arrival is not None]
 
 
-def keys(told: Iterable[Told]) -> list[tuple[Any, ...]]:
+def keys(told: Iterable[RuleResult]) -> list[tuple[Any, ...]]:
     """Return what each is about."""
     return [() if one.key is None else key_values(one.key) for one in told]

@@ -115,8 +115,8 @@ def test_a_condition_with_silent_is_charged_for_both_rows_and_once_for_the_readi
 
 
 def test_folds_share_a_budget() -> None:
-    point = FoldBudget(keys_most=3, size_most=10**6)
-    client = FoldBudget(keys_most=10, size_most=10**6, wider=point)
+    point = FoldBudget(max_keys=3, max_size=10**6)
+    client = FoldBudget(max_keys=10, max_size=10**6, parent=point)
     folds = [Fold(parse_query("silent 1h per a"), 0, budget=client) for _ in range(2)]
     told = []
     for number in range(6):
@@ -147,7 +147,7 @@ def test_current_tells_what_holds() -> None:
         fold = Fold(parse_query(rule), 0)
         for number, (time, attributes) in enumerate(readings):
             fold.take(arrival_of(number, time, attributes), dict(attributes), 10 * SECOND)
-        before = fold.told
+        before = fold.emitted
         told = fold.current()
         assert numbers(told) == expected
         assert [one.number for one in told] == list(range(before + 1, before + len(told) + 1))

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.errors import FilterError
 from cluster.language import Filter, Seen, fit_of, parse
-from cluster.language.fitting import COMPARED, NAMES_KEPT, name_like
+from cluster.language.fitting import COMPARED, MAX_NAMES, name_like
 from tests.properties.test_language import random_attributes, random_tree
 
 CITY = [{"station": "Retiro", "no2": float(n), "lat": 40.4, "valid": True} for n in range(410)]
@@ -70,7 +70,7 @@ def test_names_that_may_be_meant(name: str, meant: str) -> None:
 
 
 def test_few_of_many_names_are_compared_letter_by_letter() -> None:
-    names = [f"hall.{n:03d}.temperature" for n in range(NAMES_KEPT)]
+    names = [f"hall.{n:03d}.temperature" for n in range(MAX_NAMES)]
     with patch("difflib.SequenceMatcher.ratio", autospec=True, side_effect=SequenceMatcher.ratio) as ratio:
         assert name_like("hall.417.temprature", names) == "hall.417.temperature"
     assert ratio.call_count <= 2 * COMPARED
@@ -92,8 +92,8 @@ def test_what_matches_always_fits() -> None:
 
 
 def test_many_names_are_not_counted_and_nothing_is_called_absent() -> None:
-    seen = seen_of([{f"name{n}": 1.0} for n in range(NAMES_KEPT + 1)])
-    assert len(seen.names) == NAMES_KEPT
+    seen = seen_of([{f"name{n}": 1.0} for n in range(MAX_NAMES + 1)])
+    assert len(seen.names) == MAX_NAMES
     assert fit_of(parse("other > 1"), seen).possible
     assert not fit_of(parse('name1 == "x"'), seen).possible
 

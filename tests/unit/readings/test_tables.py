@@ -12,7 +12,7 @@ import pytest
 from cluster.language import parse
 from cluster.readings import CsvFile, ReadingsError, TableOptions
 from cluster.readings.cells import Column, ColumnKind, Evidence, Odd, kind_of
-from cluster.readings.contents import BLOCK_BYTES, LINE_BYTES_MAX, LOOK_BYTES, encoding_of
+from cluster.readings.contents import BLOCK_BYTES, LINE_BYTES_MAX, SAMPLE_BYTES, encoding_of
 
 
 def read(tmp_path: Path, text: str | bytes, /, **options: object) -> CsvFile:
@@ -290,7 +290,7 @@ def test_bytes_that_may_be_anything_stay_utf8(data: bytes) -> None:
 
 
 def test_a_column_that_changes_further_on_is_told_with_its_line(tmp_path: Path) -> None:
-    rows = LOOK_BYTES // 30
+    rows = SAMPLE_BYTES // 30
     lines = [f"{row % 900 + 100},{'x' * 26}\n" for row in range(rows)]
     readings = read(tmp_path, "site,note\n" + "".join(lines) + "A7,x\nB8,y\n78,z\n")
     *_, last_but_two, last_but_one, last = readings
