@@ -1,1 +1,9 @@
-"""Runs the rules of subscriptions, and named conditions. The rules themselves are in `cluster/folding/`."""
+"""Runs subscription rules and named conditions in a connection point. The rule logic itself is in `cluster/folding/`.
+
+folds                feeds matches to rules, drives their clock, and queues their results
+folded_subscription  one subscription's rule state and backlog
+fold_store           persists the rule state of durable sessions
+fold_resumption      restores rule state after a crash or a migration
+session_rules        per-session state for migrating the rules of non-durable sessions
+conditions/          hosts the runners of named conditions and shared rules
+"""

@@ -1,9 +1,10 @@
-"""Lets subscriptions with a rule go on from a state that is on disk, or that another connection point has handed over.
+"""Restores the rule state of subscriptions from disk, or from the connection point that a session is migrating from.
 
-During a move both connection points get the matches. The former one folds them; the new one only keeps them, in each
-subscription's backlog. When the state has come, the new one leaves out what the former one took, and folds the rest.
+During a migration, both connection points receive the matches. The source runs the rules, while the destination buffers
+the matches in each subscription's backlog. When the state arrives, the destination skips the readings that the source
+has processed, and processes the rest.
 
-A subscription whose state is missing or unreadable begins anew, and its client is told `restarted`.
+If the state is missing or unreadable, the rule starts empty and the client receives a `restarted` result.
 """
 
 from __future__ import annotations
@@ -26,24 +27,24 @@ _moved = msgspec.msgpack.Decoder(dict[int, MovedFold]).decode
 
 
 def moved_folds(session: Session) -> bytes:
-    """Return the state of all rules of a session, for `FoldResumption.take_over`; empty if it has none."""
+    """Serialise the state of all of a session's rules for `FoldResumption.take_over`. Return b"" if it has none."""
     states = {number: folded.moved() for number, folded in session.folds.items() if not folded.awaits_state}
     return msgspec.msgpack.encode(states) if states else b""
 
 
 class FoldResumption:
-    """Makes the folds of sessions that began in another process."""
+    """Restores the rules of sessions that were started in another process."""
 
     def __init__(self, table: ClientTable, folds: Folds) -> None:
         self._table = table
         self._folds = folds
 
     def restore(self, recovered: Recovered) -> None:
-        """Make the folds of the durable sessions that an earlier incarnation has left on disk."""
+        """Restore the rules of the durable sessions that were recovered from disk."""
         self._folds.away_since_us = recovered.listening_us
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]
-            # A release without durable rules leaves `receives` out, and has passed matches by the rows.
+            # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
             are_current = session.as_durable.receives is not None
             for folded in self.open_held(session):
                 if folded.query is None:
@@ -56,7 +57,7 @@ class FoldResumption:
                     self._folds.schedule(folded)
 
     def open_held(self, session: Session) -> list[FoldedSubscription]:
-        """Begin a fold for each rule of a durable session that comes from disk or is about to move here."""
+        """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""
         durable = session.as_durable
         for number, held in durable.subscriptions.items():
             try:
@@ -71,9 +72,11 @@ class FoldResumption:
         return list(session.folds.values())
 
     def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
-        """Go on with the rules that await their state.
+        """Resume a migrated session's rules with the state from its previous connection point.
 
-        encoded: from `moved_folds`. marks: the last publication of each publisher that this state has taken.
+        Args:
+            encoded: The output of `moved_folds`.
+            marks: For each publisher, the highest sequence number that the state includes.
         """
         states = _moved(encoded) if encoded else {}
         for folded in [one for one in session.folds.values() if one.awaits_state]:
@@ -87,9 +90,10 @@ class FoldResumption:
         marks: Sequences,
         restarted: Callable[[FoldedSubscription], None] = lambda _: None,
     ) -> None:
-        """Give a subscription its state, then the readings that came meanwhile and are not in it.
+        """Load a subscription's rule state, then process the buffered readings that the state does not include.
 
-        restarted: called before these readings, if the subscription has to begin anew.
+        Args:
+            restarted: Called before those readings are processed, if the rule had to restart with empty state.
         """
         session, backlog = folded.session, folded.backlog
         came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
@@ -108,7 +112,7 @@ class FoldResumption:
 
 
 def _load(folded: FoldedSubscription, state: MovedFold) -> bool:
-    """Put a subscription into a state; tell whether that is of the same rule and can be read."""
+    """Load migrated state into a subscription. Return False if it is corrupt or belongs to a different rule."""
     folded.resume(state.status)
     for arrival in state.backlog:
         folded.backlog.add(arrival)

@@ -1,11 +1,10 @@
-"""Writes the folds of durable sessions to the slot's file, and reads them back.
+"""Persists the rule state of durable sessions in the slot's database, and reads it back.
 
-What a fold has changed in a round goes into the journal's portion of that round. The same portion has what it told (in
-the session's queue) and how far each publisher was taken (`Took`). A portion is on disk as a whole or not at all, and
-the exit point hears Delivered only then. So after a crash each reading is either in the rows and recognised as a
-double, or not in the rows and sent again.
+A rule's state changes go into the same atomic journal batch as the results it queued and the publishers' watermarks.
+Delivery is acknowledged to the exit point only after that batch is on disk. So after a crash, a reading is either
+included in the state and dropped as a duplicate, or not included and retransmitted.
 
-Beside the fold's own records (`folding/records.py`) a subscription has one for its status, and one for each reading in
+Besides the rule's own records (`folding/records.py`), a subscription has a status record, and one record per reading in
 its backlog.
 """
 
@@ -22,10 +21,12 @@ from cluster.folding.rows import Arrival
 from cluster.messages.ids import SESSION_MASK
 
 STATUS, BACKLOG = b"s", b"b"
-"""The first byte of a record's key."""
+"""Key prefixes of the status and backlog records."""
 LISTENING_US = 5_000_000
-"""The time of day is written at least this often while there are folds on disk. After a crash the pause counts from
-there, so an alarm may come up to this much later."""
+"""Interval at which a heartbeat timestamp is persisted while there are durable rules.
+
+After a crash the outage is counted from the last heartbeat, so an alarm can be delayed by up to this long.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 _status = msgspec.msgpack.Decoder(FoldStatus).decode
@@ -33,7 +34,9 @@ _arrival = msgspec.msgpack.Decoder(Arrival).decode
 
 
 class FoldStore:
-    """The folds that are on disk. count: how many. _listening_us, _saved_us: see `listens`; what the disk has of it."""
+    """Tracks which durable rules have changed, and supplies their writes to the journal. `count` is the number of
+    durable rules.
+    """
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -42,26 +45,26 @@ class FoldStore:
         self._listening_us = self._saved_us = 0
 
     def changed(self, folded: FoldedSubscription) -> None:
-        """Write a subscription's changes with the present portion, if its session is durable."""
+        """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
         if folded.session.durable is not None and folded not in self._changed:
             self._changed[folded] = None
             self._journal.changed(self)
 
     def erase(self, folded: FoldedSubscription) -> None:
-        """Remove a subscription's records. If it changes after this, all of it is written."""
+        """Delete a subscription's stored rule state. Its next change writes the whole state again."""
         if folded.session.durable is not None:
             self._changed.pop(folded, None)
             folded.recorder, folded.saved_status, folded.saved_places = None, b"", range(0)
             self._journal.write(RemoveFold(folded.session.durable.number, folded.number))
 
     def listens(self, now_us: int) -> None:
-        """Take note that readings can reach this connection point at this time of day."""
+        """Record a heartbeat: this connection point could receive readings at `now_us`."""
         self._listening_us = now_us
         if self.count and now_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
 
     def read(self, folded: FoldedSubscription, records: list[FoldRecord]) -> None:
-        """Put a new subscription into the state that its records hold. Raises ValueError if they cannot be read."""
+        """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
         own: list[FoldRecord] = []
         backlog = folded.backlog
         for key, part, data in records:
@@ -78,7 +81,7 @@ class FoldStore:
             folded.recorder.read(own)
 
     def gather(self) -> tuple[list[Write], None]:
-        """Return what is to be written; see Journal."""
+        """Return the pending writes for the journal's current batch."""
         changed, self._changed = self._changed, {}
         writes: list[Write] = [write for write in map(_changes, changed) if write.removed or write.records]
         if self._listening_us != self._saved_us:
@@ -87,11 +90,11 @@ class FoldStore:
         return writes, None
 
     def on_disk(self, receipt: None) -> None:
-        """Do nothing: what waits for the disk is in the sessions' queues."""
+        """Do nothing after the write: the sessions' queues release results once they are durable."""
 
 
 def _changes(folded: FoldedSubscription) -> SaveFold:
-    """Return what has changed since the subscription was last written."""
+    """Return the write that saves a subscription's changes since it was last persisted."""
     if folded.recorder is None and folded.fold is not None:
         folded.recorder = FoldRecorder(folded.fold)
     removed, records = ([], []) if folded.recorder is None else folded.recorder.take()

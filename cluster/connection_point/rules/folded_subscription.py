@@ -1,4 +1,4 @@
-"""The data of one subscription with a rule: its fold, and the readings that the fold cannot take yet."""
+"""The state of one subscription with a rule: the running rule, and a backlog of readings that it cannot process yet."""
 
 from __future__ import annotations
 
@@ -17,15 +17,11 @@ from cluster.folding.records import FoldRecorder
 from cluster.folding.rows import Arrival, FoldBudget, size_of
 
 Taken = deque[tuple[int, int, str, int, int, Key | None]]
-"""What folds have taken: client, subscription, publisher, sequence, when it was taken in, and the key of its row."""
+"""A log of recently processed readings: (client, subscription, publisher, sequence, acceptance time, rule key)."""
 
 
 class Backlog:
-    """Readings that wait for a fold, in the order in which they came.
-
-    first:   the place of the oldest one; places count all readings that ever waited here.
-    dropped: of each publisher the last reading that was removed for lack of room.
-    """
+    """A FIFO buffer of the readings that a rule cannot process yet."""
 
     __slots__ = ("_budget", "dropped", "first", "readings")
 
@@ -33,26 +29,28 @@ class Backlog:
         self._budget = budget
         self.readings: deque[Arrival] = deque()
         self.first = 0
+        """The index of the oldest buffered reading, counting all readings ever added."""
         self.dropped: Sequences = {}
+        """For each publisher, the sequence number of the last reading evicted because the buffer was full."""
 
     @property
     def has_room(self) -> bool:
-        """Whether the readings of this client, and of all clients, are within their bytes."""
+        """Whether the backlogs are within both the per-client and the connection point's byte budget."""
         return self._budget.has_room
 
     def add(self, arrival: Arrival) -> None:
-        """Put a reading behind the others."""
+        """Append a reading, and charge its size to the budget."""
         self.readings.append(arrival)
         self._budget.add(0, size_of(arrival))
 
     def trim(self) -> None:
-        """Remove the oldest readings until there is room."""
+        """Evict the oldest readings until the backlog is within its budget."""
         while self.readings and not self.has_room:
             oldest = self._pop()
             self.dropped[oldest.publisher, oldest.instance] = oldest.sequence
 
     def take(self) -> list[Arrival]:
-        """Remove all readings and return them."""
+        """Remove and return all buffered readings."""
         return [self._pop() for _ in range(len(self.readings))]
 
     def _pop(self) -> Arrival:
@@ -63,9 +61,9 @@ class Backlog:
 
 
 class FoldStatus(msgspec.Struct, array_like=True):
-    """What is saved of a subscription besides its fold and the readings of its backlog.
+    """The persisted status of a subscription with a rule, apart from the rule state and the backlog.
 
-    failure, awaits_valid: as in FoldedSubscription. dropped: as in Backlog. live_from: as in Initial.
+    The fields are copied from FoldedSubscription, Backlog (`dropped`) and Initial (`live_from`).
     """
 
     failure: dict[str, Any] | None = None
@@ -75,7 +73,9 @@ class FoldStatus(msgspec.Struct, array_like=True):
 
 
 class MovedFold(msgspec.Struct, array_like=True):
-    """A subscription's state for another connection point. fold: from `Fold.encoded`; empty if it has ended."""
+    """A subscription's rule state as sent during a migration. `fold` is from `Fold.encoded`; empty if the rule has
+    ended.
+    """
 
     status: FoldStatus
     fold: bytes
@@ -84,39 +84,39 @@ class MovedFold(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True, eq=False)
 class FoldedSubscription:
-    """A subscription with a rule.
-
-    filter:       what stands before `then`. query: the rule; None for one from disk that this release cannot read.
-    fold:         None when the subscription is closed, or has ended with `failure`, the payload of `ended`.
-    awaits_valid: the fold is given what is valid first; live readings go to the backlog.
-    awaits_state: its state is still at the connection point that the session leaves; readings go to the backlog.
-    due_us:       the earliest time for which `Folds` has it in its heap.
-    recorder, saved_status, saved_places: for `fold_store.py`: what is on disk of the fold, the status and the backlog.
-    """
+    """A subscription that has a rule, with its rule state."""
 
     session: Session
     number: int
     filter: str
+    """The part of the subscription's text before `then`."""
     query: Query | None
+    """The parsed rule; None if it was recovered from disk and this release cannot parse it."""
     fold: Fold | None
+    """The running rule; None once the subscription is closed or the rule has failed."""
     backlog: Backlog
     taken: Taken
     failure: dict[str, Any] | None = None
+    """The payload of the `ended` result, if the rule has failed."""
     awaits_valid: bool = False
+    """Whether retained publications are still being replayed. Live readings wait in the backlog meanwhile."""
     awaits_state: bool = False
+    """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
     due_us: int | None = None
+    """The time of this subscription's live entry in the timer heap of `Folds`."""
     recorder: FoldRecorder | None = None
     saved_status: bytes = b""
     saved_places: range = range(0)
+    """The indexes of the backlog readings that are on disk."""
 
     def status(self) -> FoldStatus:
-        """Return what is saved besides the fold and the backlog's readings."""
+        """Return the status to persist or migrate along with the rule state and the backlog."""
         initial = self.session.subscriptions.serving.get(self.number)
         live_from = {} if initial is None else initial.live_from
         return FoldStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from)
 
     def resume(self, status: FoldStatus) -> None:
-        """Take up the status from disk or from another connection point."""
+        """Apply a status that was loaded from disk or received in a migration."""
         self.awaits_valid, self.backlog.dropped = status.awaits_valid, status.dropped
         initial = self.session.subscriptions.serving.get(self.number)
         if initial is not None:
@@ -126,11 +126,11 @@ class FoldedSubscription:
             self.end(status.failure)
 
     def moved(self) -> MovedFold:
-        """Return everything, for another connection point."""
+        """Return the status, rule state and backlog, for migration to another connection point."""
         return MovedFold(self.status(), b"" if self.fold is None else self.fold.encoded(), list(self.backlog.readings))
 
     def end(self, failure: dict[str, Any] | None = None) -> None:
-        """Take no more readings, and give the memory back."""
+        """Stop the rule, and release the memory of its state and backlog."""
         if self.fold is not None:
             self.fold.close()
         self.backlog.take()
@@ -138,12 +138,13 @@ class FoldedSubscription:
         self.failure = failure
 
     def note(self, arrival: Arrival, key: Key | None) -> None:
-        """Remember that the fold has taken a reading, for `explain`. key: its row."""
+        """Log that the rule has processed a reading under this key, for `explain`."""
         self.taken.append((self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, key))
 
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, str] | None:
-        """Return when a reading that the fold has taken was published, and how its row stands; None if that is not
-        remembered."""
+        """Return a processed reading's acceptance time and a description of its key's state; None if it is not in the
+        log.
+        """
         for client, number, name, its_sequence, time_us, key in reversed(self.taken):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):
                 return time_us, "it has ended" if self.fold is None else self.fold.describe(key, now_us)

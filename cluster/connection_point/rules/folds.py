@@ -1,19 +1,17 @@
-"""The subscriptions with a rule: what matches them goes through a fold (`cluster/folding/`), and only what that tells
-goes into the client's queue.
+"""Runs the rules of all subscriptions: matches go into a rule (`cluster/folding/`), and only its results are queued.
 
-It is the last step before the queue: doubles are out by then, or a fold would count them twice after a recovery. What
-a fold tells is queued like any notification: it has credit and a policy, and if there is no room, it holds up the
-publisher whose reading has made it.
+Rules run after deduplication, so a reading that is retransmitted in a recovery is not counted twice. Results are queued
+like other notifications, with flow control and a queue policy; a full queue applies backpressure to the publisher of
+the triggering reading.
 
-The clock of all folds is `folding.grace_ms` behind the time of day, so that what is underway still counts. It stands
-still while matches can't come: during a recovery, and as long after it. For a client whose queue is full nothing
-becomes due: what it is told comes late, with its true time, and does not pile up.
+All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that in-flight readings still count. The
+clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
+those results are delivered later with their original times.
 
-The folds of a durable session are on disk as well (`fold_store.py`), and go on after a crash or a move
-(`fold_resumption.py`). Those of other sessions move with their client (`fold_moves.py`), and end with a connection that
-is lost: a client that opens a subscription again says so, and is told "restarted" first. So it is when the permission
-of its user changes, as a fold holds readings that the user may not receive any more. Plain subscriptions pay a look at
-an empty dict for each share of a frame.
+The rule state of a durable session is persisted (`fold_store.py`), and survives crashes and migrations
+(`fold_resumption.py`). For other sessions it migrates with the client (`migration/fold_moves.py`), but is lost with the
+connection: a client that resubscribes first receives a "restarted" result. Rules also restart when the user's
+permission changes, because their state may hold readings that the user may no longer receive.
 """
 
 from __future__ import annotations
@@ -49,26 +47,20 @@ from cluster.wire.frames import Done, Facts, Refused, TellAgain
 
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
-"""So far ahead may the clock of another connection point be; what it has taken in later than that counts as now."""
+"""The tolerated clock skew between connection points. Timestamps further in the future are clamped."""
 DUE_FEW = 64
-"""So many entries in the heap are never too many, however few folds there are."""
+"""The timer heap is compacted when it has this many entries more than four times the number of rules."""
 REMEMBERED = 50_000
-"""Readings that the folds of all clients have taken last, for `kittiwake why`; about 150 bytes each."""
+"""The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
 ROW_US = 5
-"""What it costs to tell a row anew, about, in microseconds."""
+"""Estimated CPU time to restate one key's current state, in microseconds."""
 NO_ATTRIBUTES = msgspec.msgpack.encode({})
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 class Folds:
-    """The folds of all clients of one connection point.
-
-    away_since_us: when an earlier incarnation last listened, until this one does; else 0.
-    _budgets:  by session, the room for rows and the room for backlogs.
-    _clock_us: up to where everything is dealt with. _stands_until_us: it goes on at this time of day.
-    _due:      (when, a number that rises, what), the earliest first.
-    """
+    """Runs the rules of all subscriptions of one connection point."""
 
     def __init__(
         self,
@@ -83,6 +75,7 @@ class Folds:
         self._journal = journal
         self.store = FoldStore(journal)
         self.away_since_us = 0
+        """After a restart, the previous process's last heartbeat; reset to 0 once readings can arrive again."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -95,9 +88,12 @@ class Folds:
         self._budget = FoldBudget(settings.client_keys * 1000, settings.bytes)
         self._backlog_budget = FoldBudget(1, settings.bytes)
         self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
+        """For each session, the memory budgets for its rule state and for its backlogs."""
         self._clock_us = 0
         self._stands_until_us = 0
+        """The wall-clock time until which the rules' clock is stopped."""
         self._due: list[tuple[int, int, FoldedSubscription]] = []
+        """The timer heap: (due time, tie-breaker, subscription)."""
         self._taken: Taken = deque(maxlen=REMEMBERED)
         self._pushed = 0
         self._count = 0
@@ -105,7 +101,7 @@ class Folds:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def check(self, session: Session, number: int) -> None:
-        """Raise FilterError if this subscription cannot have a rule."""
+        """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for what stands behind 'then'")
         budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
@@ -115,11 +111,12 @@ class Folds:
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
     ) -> None:
-        """Begin to fold a subscription, or go on: its state stays while its rule is the same.
+        """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
 
-        filter: what stands before the rule.
-        again: it was open on an earlier connection, so its state begins anew, unless the client moves here.
-        valid: it is given what is valid first: `take_valid`.
+        Args:
+            filter: The subscription's text before `then`.
+            again: The subscription was open on an earlier connection. It restarts, unless its state is migrating here.
+            valid: Retained publications are processed first, through `take_valid`.
         """
         former = session.folds.get(number)
         if former is not None and former.fold is not None and former.query == query:
@@ -135,10 +132,10 @@ class Folds:
                 self._tell_restarted(folded)
 
     def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription:
-        """Give a subscription an empty fold; none without a query."""
+        """Register a subscription with empty rule state. If `query` is None, no rule runs."""
         if session.connection is not None:
             if self.away_since_us:
-                self._end_pause()  # before the new fold exists, as the pause does not concern it
+                self._end_pause()  # do this first, because the outage must not affect the new rule
             self.store.listens(self._clock.time_us)
         if session.key not in self._budgets:
             self._budgets[session.key] = (
@@ -158,14 +155,14 @@ class Folds:
         return folded
 
     def restart(self, former: FoldedSubscription) -> FoldedSubscription:
-        """Forget what a subscription remembers, tell the client so, and return what holds from here on."""
+        """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
         session = former.session
         waiting = former.backlog.take()
         self.close(session, former.number)
         folded = self.begin(session, former.number, former.filter, former.query)
         folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
         if folded.awaits_state:
-            folded.backlog.dropped["", 0] = 1  # counts as a lost reading, so that the state is refused when it comes
+            folded.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
         else:
             self._tell_restarted(folded)
         self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
@@ -178,13 +175,13 @@ class Folds:
         self._push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
     def tell_failures(self, session: Session) -> None:
-        """Tell a client that resumes a durable session which rules have ended; it may be another program."""
+        """Send `ended` for each failed rule to a client that resumes a durable session and may not have seen it."""
         for number, folded in session.folds.items():
             if folded.failure is not None:
                 self._push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
 
     def tell_again(self, session: Session, frame: TellAgain) -> int:
-        """Tell what holds now by a subscription's rule; return what that cost, in microseconds."""
+        """Resend a rule's current state, such as its active alarms. Return the estimated CPU time in microseconds."""
         folded = session.folds.get(frame.number)
         if folded is None or folded.fold is None:
             reason = f"subscription {frame.number} has no rule of its own"
@@ -202,7 +199,7 @@ class Folds:
         return ROW_US * (1 + len(folded.fold.rows))
 
     def close(self, session: Session, number: int) -> None:
-        """Forget what a subscription remembers."""
+        """Stop a subscription's rule, and delete its state in memory and on disk."""
         folded = session.folds.pop(number, None)
         if folded is not None:
             self._count -= 1
@@ -211,15 +208,15 @@ class Folds:
             folded.end()
 
     def forget(self, session: Session) -> None:
-        """Forget everything of a session that has ended."""
+        """Delete all rule state and budgets of a session that has ended."""
         for number in list(session.folds):
             self.close(session, number)
         self._budgets.pop(session.key, None)
 
     def see_permission(self, session: Session) -> None:
-        """Restart the session's rules if its user may receive something else than when they made their state."""
+        """Restart the session's rules if the user's receive permission has changed since their state was built."""
         if session.is_frozen or session.queue.arriving is not None:
-            return  # its next connection point looks when it has the state
+            return  # the migration's destination checks once it has the state
         if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
             return
         self._fold_under(session)
@@ -228,7 +225,7 @@ class Folds:
                 self.restart(folded)
 
     def _fold_under(self, session: Session) -> None:
-        """Note that the session's rules make their state under its present permission."""
+        """Record the receive permission under which the session's rule state is built."""
         if session.durable is None:
             session.rules.receives = session.permission.receives
         else:
@@ -236,16 +233,16 @@ class Folds:
             self._journal.changed(session.durable)
 
     def context_changed(self, session: Session) -> None:
-        """Take note that a value has changed which the session's rules read besides their readings."""
+        """Snapshot the session's durable rules after a context change, because replay would use the new values."""
         for folded in session.folds.values():
             if folded.recorder is not None:
                 folded.recorder.drop_steps()
                 self.store.changed(folded)
 
-    # What comes ------------------------------------------------------------------------------------------------------
+    # Input -----------------------------------------------------------------------------------------------------------
 
     def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
-        """Fold what matches subscriptions with a rule; return the rest, and what the folds tell."""
+        """Feed a chunk's matches to their rules. Return the matches of plain subscriptions, and the rules' results."""
         folds = session.folds
         numbers = columns.unpack(UINT32, chunk.numbers)
         plain = [number not in folds for number in numbers]
@@ -279,7 +276,9 @@ class Folds:
         return rest, joined(told) if told else None
 
     def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
-        """Fold what was valid when the subscription was opened, before everything that came since."""
+        """Feed retained publications to a new subscription's rule. After the last batch, process the buffered live
+        ones.
+        """
         folded = session.folds[number]
         self.store.changed(folded)
         told: list[RuleResult] = []
@@ -288,14 +287,14 @@ class Folds:
             told += self._take(folded, arrival, _attributes.decode(one.payload))
         if told:
             for each in told:
-                each.late = False  # it was in time, before there was a clock
+                each.late = False  # retained publications predate the rule's clock, so they are not late
             self._push(session, number, told, initial=True)
         if last:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
 
     def take_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> None:
-        """Fold readings that have waited, and tell the client what follows from them."""
+        """Feed buffered readings to a rule, and queue its results for the client."""
         told = self._fold_all(folded, arrivals)
         if told:
             self._push(folded.session, folded.number, told)
@@ -304,7 +303,7 @@ class Folds:
         return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
 
     def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[RuleResult]:
-        """Fold a live reading, or keep it for later."""
+        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
         rules = folded.session.rules
         if folded.fold is None or rules.are_stopped:
             return []
@@ -316,9 +315,10 @@ class Folds:
         backlog = folded.backlog
         backlog.add(arrival)
         if folded.awaits_state:
-            backlog.trim()  # the oldest ones are most likely in that state
+            backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
         elif len(backlog.readings) >= self._limits.parts or not backlog.has_room:
-            # What is valid comes too slowly, as the client does not read: the order is given up, and nothing is lost.
+            # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
+            # of dropping readings.
             folded.awaits_valid = False
             return self._fold_all(folded, backlog.take())
         return []
@@ -344,7 +344,7 @@ class Folds:
     # Time ------------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Let the clock go on, and tell clients what has become due."""
+        """Advance the rules' clock, and queue the results of due timers."""
         if self._membership.recovering or self._membership.view is None:
             self._stands_until_us = self._clock.time_us + self._grace_us
         elif self.away_since_us:
@@ -373,7 +373,7 @@ class Folds:
             self.schedule(folded)
 
     def _end_pause(self) -> None:
-        """Take note that readings can come again, for the first time since an earlier incarnation has died."""
+        """End the outage after a restart, and postpone the durable rules' timers by its length."""
         begin_us, self.away_since_us = self.away_since_us, 0
         self.store.listens(self._clock.time_us)
         self._stands_until_us = self._clock.time_us + self._grace_us
@@ -385,7 +385,7 @@ class Folds:
                     self.store.changed(folded)
 
     def schedule(self, folded: FoldedSubscription) -> None:
-        """Have `tick` look at a subscription when its fold is next due."""
+        """Schedule the subscription's next timer for `tick`."""
         if folded.fold is None:
             return
         due_us = folded.fold.due_us
@@ -394,18 +394,18 @@ class Folds:
             self._pushed += 1
             heappush(self._due, (due_us, self._pushed, folded))
             if len(self._due) > 4 * self._count + DUE_FEW:
-                # Most are of subscriptions that are closed, whose sessions must not be kept for that.
+                # Most heap entries are stale. Drop them, so that they do not keep closed sessions in memory.
                 self._due = [one for one in self._due if one[2].fold is not None and one[2].due_us == one[0]]
                 heapify(self._due)
 
-    # What is told ----------------------------------------------------------------------------------------------------
+    # Results ---------------------------------------------------------------------------------------------------------
 
     def _push(self, session: Session, number: int, told: list[RuleResult], *, initial: bool = False) -> None:
         (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
         self._table.touched[session.key & SESSION_MASK] = session
 
     def _chunk(self, number: int, told: list[RuleResult], *, initial: bool = False) -> Chunk:
-        """Return what a fold tells as notifications."""
+        """Encode a rule's results as a chunk of notifications."""
         self._counters["told"] += len(told)
         runs: dict[tuple[str, int, int], int] = {}
         run, sequences, payloads, facts = [], [], [], []
@@ -435,7 +435,7 @@ class Folds:
         )
 
     def gauges(self) -> dict[str, int]:
-        """Return how many folds there are, their rows, about how many bytes they take, and their clock's lag."""
+        """Return the rule metrics: the number of rules and keys, their estimated bytes, and the lag of their clock."""
         behind_us = max(self._clock.time_us - self._clock_us, 0) if self._count and self._clock_us else 0
         return {
             "folds": self._count,

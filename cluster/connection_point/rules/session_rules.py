@@ -1,4 +1,4 @@
-"""What the rules of a session that is not durable have in common, mostly for a move (`fold_moves.py`)."""
+"""Per-session state of the rules of a non-durable session, used mainly to migrate them (`migration/fold_moves.py`)."""
 
 from __future__ import annotations
 
@@ -8,44 +8,47 @@ from dataclasses import dataclass, field
 from cluster.wire.sequences import Watermarks
 
 Sequences = dict[tuple[str, int], int]
-"""(publisher, instance) -> a sequence."""
+"""Maps (publisher, instance) to a sequence number."""
 
 REMEMBERED_MS = 120_000
-"""A publisher is remembered at least so long after its last match: longer than a client waits for a move."""
+"""Minimum time that a publisher is tracked after its last match. It exceeds a client's migration timeout."""
 
 
 @dataclass(slots=True)
 class ComingState:
-    """The pieces of a state that have come. former: the session that sends it; size: of the whole. None before any."""
+    """Rule state that is being received in pieces during a migration."""
 
     former: int | None = None
+    """The sending session; None until the first piece arrives."""
     size: int | None = None
+    """The total size in bytes; None until the first piece arrives."""
     state: bytearray = field(default_factory=bytearray)
 
 
 @dataclass(slots=True)
 class SessionRules:
-    """The data.
-
-    receives:     `Session.folded_under`.
-    coming:       set while the client moves here.
-    taken_before: how far its former session has taken each publisher.
-    successor:    the session to which the client moves. are_stopped: their state was sent there.
-    _lately, _earlier: how far publishers were taken since `_since_ms`, and in the period before. The connection point's
-                  own watermarks would do, but they name the publishers of all its clients.
-    """
+    """State that all rules of one non-durable session share."""
 
     receives: str | None = None
+    """The receive permission under which the rule state was built."""
     coming: ComingState | None = None
+    """The incoming rule state, while the client is migrating here."""
     taken_before: Sequences = field(default_factory=dict)
+    """Each publisher's highest sequence number that the rules processed before the migration."""
     successor: int | None = None
+    """The session that the client is migrating to."""
     are_stopped: bool = False
+    """Whether the rules have stopped because their state was sent to the successor."""
     _lately: Sequences = field(default_factory=dict)
+    """Watermarks of the publishers matched since `_since_ms`; `_earlier` has those of the period before.
+
+    The connection point's own watermarks would be too large to migrate, as they cover all clients' publishers.
+    """
     _earlier: Sequences = field(default_factory=dict)
     _since_ms: int = 0
 
     def note(self, runs: Iterable[tuple[str, int, int]], watermarks: Watermarks, now_ms: int) -> None:
-        """Remember how far the publishers of these runs have come."""
+        """Record the current watermarks of the publishers in these runs."""
         if now_ms - self._since_ms > REMEMBERED_MS:
             self._earlier, self._lately, self._since_ms = self._lately, {}, now_ms
         for run in runs:
@@ -53,6 +56,6 @@ class SessionRules:
             self._lately[origin] = watermarks.upto(origin)
 
     def marks(self) -> Sequences:
-        """Return how far the rules have taken each publisher that was heard lately, here or before a move."""
+        """Return the highest sequence number processed from each recent publisher, here or before a migration."""
         marks = self._earlier | self._lately
         return marks | {origin: last for origin, last in self.taken_before.items() if last > marks.get(origin, 0)}

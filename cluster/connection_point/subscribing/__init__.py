@@ -1,1 +1,12 @@
-"""The path of a subscription from its client to the matchers."""
+"""Handles subscription requests, from the client's frame to the matchers' confirmation.
+
+subscription_intake  validates, opens and closes subscriptions
+changes              tracks changes until the matchers confirm them, and resends them in a recovery
+receive_permissions  applies each user's receive permission to their filters
+filter_task          tasks that parse and normalise filters
+filter_parsing       runs those tasks inline or in a worker process
+filter_work          rate-limits the CPU time for filters
+filter_quota         limits the total size of a user's filters
+filter_judge         checks a filter against recently published attributes
+context/             filters with context variables (`$name`)
+"""

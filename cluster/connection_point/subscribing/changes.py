@@ -1,10 +1,10 @@
-"""Changes of subscriptions on their way to the matchers: each has a number, and is kept until the matchers confirm it.
+"""Numbers subscription changes, sends them to the matchers, and tracks them until the matchers confirm them.
 
-When a client leaves, its subscriptions are removed a little at a time: ten clients with ten thousand subscriptions each
-may leave at once, and the matchers are not to do nothing else for a second.
+The subscriptions of departed clients are removed gradually. Otherwise ten clients with 10,000 subscriptions each could
+stall the matchers for a second.
 
-A recovery sends changes again, a little at a time (`ChangeReplay`): those that are not confirmed, and the subscriptions
-that a new matcher lacks. The subscriptions of clients that leave meanwhile are removed after it.
+A recovery resends the unconfirmed changes, and the subscriptions that a new matcher lacks, also gradually
+(`ChangeReplay`). Removals for departed clients wait until the recovery ends.
 """
 
 from __future__ import annotations
@@ -37,48 +37,54 @@ from cluster.view.routing import access_point_of
 
 CHANGES_UNDERWAY = 1024
 CHANGE_BYTES_UNDERWAY = 128 << 10
-"""Changes, and bytes of the normal forms that they add or remove, that may await the matchers' answer; one change may
-go over it. A matcher takes about 4 ms to add 100 kB and 3 ms to remove them, and publications wait meanwhile."""
+"""Limits on unconfirmed changes: their number, and the bytes of normal forms they add or remove (one may overshoot).
+
+A matcher takes about 4 ms to add 100 kB and 3 ms to remove it, and matches no publications meanwhile.
+"""
 REMOVALS_UNDERWAY = 500
 REMOVAL_BYTES_UNDERWAY = 64 << 10
-"""Limits for unconfirmed removals of subscriptions whose clients have left: their number, and the bytes of their normal
-forms. They leave room for requests of connected clients. A matcher takes some five milliseconds for so many."""
+"""Limits on the number and bytes of unconfirmed removals for departed clients, about 5 ms of a matcher's time.
+
+They leave capacity for the requests of connected clients.
+"""
 REPLAYED_AT_ONCE = 500
-"""Changes that a recovery sends again in one go; a matcher takes some ten milliseconds for them."""
+"""The number of changes that a recovery resends per batch, about 10 ms of a matcher's time."""
 REPLAYED_UNDERWAY = 4000
 REPLAYED_BYTES_UNDERWAY = 1 << 20
-"""Changes that were sent again and may await their answer, and the bytes of their normal forms. A new matcher that got
-seconds of work at once would send no heartbeat, and be taken for dead."""
+"""Limits on the number and bytes of resent changes that are unconfirmed.
+
+A new matcher that received seconds of work at once would miss its heartbeats, and be declared dead.
+"""
 
 
 class ChangeReplay:
-    """What is sent to the matchers again in a recovery, a little at a time, and what of it is not answered.
+    """Resends subscription changes to the matchers during a recovery, with a limit on unconfirmed changes.
 
-    changes: each with the access point that it goes by. A change is taken from the iterator only when it is sent.
+    `changes` yields (access point, change), and is consumed lazily as changes are sent.
     """
 
     def __init__(self, changes: Iterator[tuple[Peer, SubscriptionChange]]) -> None:
         self._changes: Iterator[tuple[Peer, SubscriptionChange]] | None = changes
-        self._unanswered: dict[int, int] = {}  # change -> bytes of its normal form
+        self._unanswered: dict[int, int] = {}  # change number -> size of its normal form
         self._bytes = 0
 
     @property
     def done(self) -> bool:
-        """Whether everything is sent and answered."""
+        """Whether all changes have been resent and confirmed."""
         return self._changes is None and not self._unanswered
 
     @property
     def more(self) -> bool:
-        """Whether something could be sent at once."""
+        """Whether another batch can be sent without waiting for confirmations."""
         has_room = len(self._unanswered) < REPLAYED_UNDERWAY and self._bytes < REPLAYED_BYTES_UNDERWAY
         return self._changes is not None and has_room
 
     def answered(self, change: int) -> None:
-        """Take note that the matchers have confirmed this change."""
+        """Record that the matchers have confirmed this change."""
         self._bytes -= self._unanswered.pop(change, 0)
 
     def step(self) -> dict[Peer, list[SubscriptionChange]]:
-        """Return what is to be sent now, by access point."""
+        """Return the next batch of changes to resend, grouped by access point."""
         chosen: dict[Peer, list[SubscriptionChange]] = {}
         for _ in range(min(REPLAYED_AT_ONCE, REPLAYED_UNDERWAY - len(self._unanswered))):
             if self._bytes >= REPLAYED_BYTES_UNDERWAY:
@@ -96,17 +102,7 @@ class ChangeReplay:
 
 
 class Changes:
-    """All changes that are underway.
-
-    underway:   by number, the changes that the matchers have not confirmed; `_bytes` of normal forms in all.
-    _order:     by subscription, the numbers of its changes underway, ascending.
-    _early:     confirmed changes that wait for an older one of their subscription, so that the client hears of both in
-                order.
-    replay:     what a recovery sends again, until all of it is confirmed.
-    _left:      the keys of sessions that have ended, each with the subscriptions still to be removed, at least one.
-    _removals:  by number, such removals that are not confirmed, with the bytes that each removes.
-    _unsent:    changes made during a recovery, which are sent after it.
-    """
+    """Tracks the subscription changes that are in flight to the matchers."""
 
     def __init__(
         self, membership: Membership, table: ClientTable, out: Output, incarnation: int, forwarder: Forwarder
@@ -117,33 +113,42 @@ class Changes:
         self._forwarder = forwarder
         self._next = first_number(incarnation)
         self.underway: dict[int, PendingChange] = {}
+        """The changes that the matchers have not confirmed, by change number."""
         self._order: dict[int, deque[int]] = {}
+        """For each subscription, the numbers of its in-flight changes, ascending."""
         self._early: set[int] = set()
+        """Changes confirmed ahead of an older change of the same subscription. They wait, to keep replies in order."""
         self._bytes = 0
         self._left: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
+        """Ended sessions, each with its subscriptions that remain to be removed (at least one)."""
         self._removals: dict[int, int] = {}
+        """The unconfirmed removals for ended sessions: change number -> bytes removed."""
         self._unsent: list[tuple[Peer, list[SubscriptionChange]]] = []
+        """Changes made during a recovery, to be sent when it ends."""
         self.replay: ChangeReplay | None = None
+        """The current recovery's retransmission, until all of it is confirmed."""
 
     @property
     def full(self) -> bool:
-        """Whether clients' requests have to wait until some changes are confirmed."""
+        """Whether too many changes are unconfirmed, so that clients' subscription requests must wait."""
         return len(self.underway) >= CHANGES_UNDERWAY or self._bytes >= CHANGE_BYTES_UNDERWAY
 
     @property
     def settled(self) -> bool:
-        """Whether the matchers have confirmed everything, removals for clients that have left included."""
+        """Whether the matchers have confirmed all changes, including the removals for departed clients."""
         return not self.underway and not self._left
 
     def number(self) -> int:
-        """Return the number of the next change; above those of any incarnation before."""
+        """Allocate the next change number. Numbers keep increasing across restarts."""
         self._next += 1
         return self._next
 
     def note(
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
-        """Return a change under a new number, which is underway from here. closed: the subscription's, if it ends."""
+        """Create a numbered change, and track it as in flight. `closed` is the subscription's number if the client
+        closed it.
+        """
         owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
@@ -157,7 +162,9 @@ class Changes:
         return change
 
     def renew(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Give an open subscription this normal form, unless it has it; return the number of the change that set it."""
+        """Update an open subscription's normal form if it differs. Return the number of the change that set that
+        form.
+        """
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
             change = self.note(session.key & SESSION_MASK, None, None, change.subscription, normal_form)
@@ -167,9 +174,9 @@ class Changes:
         return change.change
 
     def answered(self, numbers: list[int]) -> list[PendingChange]:
-        """Take note that the matchers have answered; return the changes that are through with it.
+        """Record the matchers' confirmations, and return the changes that are now complete, in order per subscription.
 
-        By another access point, or in a recovery, a change may be answered before an older one of its subscription.
+        Confirmations can arrive out of order through different access points, or during a recovery.
         """
         answered = []
         for number in numbers:
@@ -178,7 +185,7 @@ class Changes:
             self._removals.pop(number, None)
             change = self.underway.get(number)
             if change is None:
-                continue  # answered before, and sent again in a recovery
+                continue  # duplicate confirmation of a change that a recovery resent
             self._early.add(number)
             order = self._order[change.message.subscription]
             while order and order[0] in self._early:
@@ -190,7 +197,7 @@ class Changes:
         return answered
 
     def tell_groups(self, session: Session) -> None:
-        """Tell the matchers that a durable session with shared subscriptions has got or lost its connection."""
+        """Update the matchers' shared-subscription groups after a durable session connects or disconnects."""
         subscriptions = session.subscriptions
         for number, held in subscriptions.held.items() if subscriptions.shared_any else ():
             if held.member != group_member(session, number):
@@ -199,13 +206,13 @@ class Changes:
                 self.send(session.access_point, [change])
 
     def close_all(self, session: Session) -> None:
-        """Have the matchers remove all subscriptions of a session that has ended; no client waits for that."""
+        """Queue all subscriptions of an ended session for removal from the matchers."""
         if held := session.subscriptions.held:
             self._left.append((session.key, deque(held[number] for number in sorted(held))))
             self.remove_left()
 
     def remove_left(self) -> None:
-        """Remove some more subscriptions of sessions that have ended, as far as earlier removals are confirmed."""
+        """Send the next removals for ended sessions, within the limit on unconfirmed removals."""
         if self._membership.recovering or not self._left:
             return
         assert self._membership.view is not None, "a session before a view"
@@ -214,14 +221,16 @@ class Changes:
             key, subscriptions = self._left[0]
             held = subscriptions.popleft()
             if not subscriptions:
-                self._left.popleft()  # with its last change, not later: the last answer is to find nothing left
+                self._left.popleft()  # pop now, so that `settled` is true when the last removal is confirmed
             change = self.note(key & SESSION_MASK, None, None, held.subscription, None)
             self._removals[change.change] = held.size
             size += held.size
             self.send(Peer(ACCESS_POINT, access_point_of(self._membership.view, key)), [change])
 
     def send(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
-        """Send changes to the matchers, behind what was published before; during a recovery, after it."""
+        """Send changes to the matchers, ordered after earlier publications. During a recovery, defer them until it
+        ends.
+        """
         if self._membership.recovering:
             self._unsent.append((access_point, changes))
             return
@@ -230,11 +239,13 @@ class Changes:
     # Recovery -----------------------------------------------------------------------------------------------------
 
     def void(self) -> None:
-        """Take note that a recovery begins, and give up what an earlier one was still to send."""
+        """Abandon the previous recovery's retransmission, because a new recovery is starting."""
         self.replay = None
 
     def rebuild(self, view: View, matchers: set[int], *, everything: bool) -> None:
-        """Send the subscriptions again that these new matchers lack, or all, and the changes that are not answered."""
+        """Start resending the unconfirmed changes, and the subscriptions owned by the new `matchers` (or all, if
+        `everything`).
+        """
         for slot in view.access_points:
             self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))
         self._unsent = []
@@ -244,7 +255,7 @@ class Changes:
     def _to_rebuild(
         self, view: View, matchers: set[int], everything: bool, changes: list[PendingChange]
     ) -> Iterator[tuple[Peer, SubscriptionChange]]:
-        """Yield what is to be sent again, each with the access point that it goes by."""
+        """Yield (access point, change) for each change that the recovery must resend."""
         for change in changes:
             number = change.message.change
             if number in self.underway and number not in self._early and not self._superseded(change):
@@ -258,7 +269,7 @@ class Changes:
                     yield session.access_point, held
 
     def _superseded(self, change: PendingChange) -> bool:
-        """Tell whether there is a newer change of the same subscription: nobody may apply this one any more."""
+        """Return whether a newer change of the same subscription exists, so that this one must not be applied."""
         session = self._table.sessions.get(change.session)
         number = change.message.subscription & SUBSCRIPTION_MASK
         held = None if session is None else session.subscriptions.held.get(number)
@@ -267,7 +278,7 @@ class Changes:
         return held is not change.message
 
     def send_again(self) -> None:
-        """Go on sending again, as far as answers are not too many behind."""
+        """Resend the recovery's next batch of changes, unless too many are unconfirmed."""
         if self.replay is None:
             return
         for access_point, changes in self.replay.step().items():
@@ -277,14 +288,14 @@ class Changes:
         self.see_rebuilt()
 
     def see_rebuilt(self) -> None:
-        """Tell the coordinator if everything was sent again and is confirmed."""
+        """Send Rebuilt to the coordinator once all resent changes are confirmed."""
         if self.replay is not None and self.replay.done:
             assert self._membership.view is not None, "rebuilt without a view"
             self.replay = None
             self._out.append(Send(COORDINATOR_PEER, Rebuilt(self._membership.view.epoch)))
 
     def outdated(self) -> list[int]:
-        """Return the changes that nobody may apply any more."""
+        """Return the numbers of the in-flight changes that newer changes have superseded."""
         return [number for number, change in self.underway.items() if self._superseded(change)]
 
     def send_unsent(self) -> None:

@@ -1,8 +1,8 @@
-"""Tells a client whether its subscription can match what is published at present, and if not, why.
+"""Answers a client's request to check its filter against the attribute names and types of recent publications.
 
-For that the cluster is asked which attributes publications had lately. The client gets only the judgement of its own
-filter, not these attributes. They are kept for FRESH_MS, so that the questions of many clients cost one. Who may not
-receive everything is told nothing, as the judgement says something of all that is published.
+The attribute statistics come from the coordinator, and are cached for FRESH_MS so that many clients share one request.
+A client receives only the verdict on its own filter. Users with a restricted receive permission are refused, because
+the verdict reveals something about all publications.
 """
 
 from __future__ import annotations
@@ -21,33 +21,31 @@ from cluster.wire import frames
 
 FRESH_MS = 1_000
 JUDGE_US = 100
-"""And one more for every hundred bytes of the normal form."""
+"""Estimated CPU time of a filter check in microseconds, plus one for each 100 bytes of the normal form."""
 WAITING_MAX = 10_000
 ANSWERED_AT_ONCE = 20
-"""The others are answered with the next ticks: a judgement takes some milliseconds where there are many names."""
+"""Maximum filter checks answered per tick. With many attribute names, a check takes several milliseconds."""
 
 _decode = msgspec.msgpack.Decoder(Seen).decode
 
 
 class FilterJudge:
-    """Judges filters.
-
-    _waiting:  (session, its connection, request, normal form) of clients' questions that are not answered.
-    _seen:     the attributes that publications had lately, as known since `_seen_ms`.
-    _asked_ms: since when the cluster is being asked for them; None if it is not.
-    """
+    """Checks subscriptions' filters against recently published attributes, to detect typos and type errors."""
 
     def __init__(self, clock: Clock, table: ClientTable, out: Output) -> None:
         self._clock = clock
         self._table = table
         self._out = out
         self._waiting: list[tuple[Session, int | None, int, bytes]] = []
+        """Unanswered requests: (session, connection, request id, normal form)."""
         self._seen = Seen()
+        """The cached attribute statistics, received at `_seen_ms`."""
         self._seen_ms: int | None = None
         self._asked_ms: int | None = None
+        """When the pending request for statistics was sent; None if there is none."""
 
     def judge(self, session: Session, frame: frames.Judge) -> int:
-        """Answer the client, at once or when the cluster has; return what it costs, in microseconds."""
+        """Handle a Judge request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
         if not session.permission.unrestricted_receive:
             reason = "what is published is told to those alone who may receive everything"
             self._out.write(session, frames.Refused(frame.request, "permission", reason, None, None))
@@ -79,14 +77,14 @@ class FilterJudge:
         self._out.append(Send(COORDINATOR_PEER, AskSeen()))
 
     def tick(self) -> None:
-        """Ask the cluster again if its answer was lost; answer some of the clients that wait."""
+        """Retry a timed-out request for attribute statistics, or answer the next waiting clients."""
         if self._asked_ms is None:
             self._answer()
         elif self._clock.now_ms - self._asked_ms > FRESH_MS:
             self._ask()
 
     def told(self, message: SeenLately) -> None:
-        """Take the cluster's answer."""
+        """Cache the attribute statistics from the coordinator, and answer the waiting clients."""
         self._seen = _decode(message.seen)
         self._seen_ms, self._asked_ms = self._clock.now_ms, None
         self._answer()

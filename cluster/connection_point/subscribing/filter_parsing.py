@@ -1,11 +1,11 @@
-"""Decides where a filter is parsed: here, or by a worker process while notifications go on.
+"""Parses cheap filters inline, and offloads expensive ones to a worker process so that delivery is not blocked.
 
-A filter is costly if its text or its normal form is large. The second is found by trying it with a low limit. The
-frame with a costly filter waits, and the client's later frames behind it, from ParseFilter until FilterParsed.
-Each user has one task at the worker at a time, so users take turns; clients without a user count as one user.
+A filter is expensive if its text is long, or if a trial normalisation exceeds a low limit. Its frame, and the client's
+later frames, then wait from ParseFilter until FilterParsed. For fairness, each user has at most one task at the worker;
+anonymous clients count as one user.
 
-A filter with `$names` takes two tasks: one reads its text, and one makes the normal form when the values have been put
-in here. A change of context repeats the second (`context/switching.py`).
+A filter with `$names` needs two tasks: one parses the text, and one normalises it after the values are substituted. A
+context change repeats the second (`context/switching.py`).
 """
 
 from __future__ import annotations
@@ -30,43 +30,41 @@ from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""A filter within both takes about a millisecond; the worst that was found takes six."""
+"""Limits for parsing a filter inline. Within them, parsing takes about 1 ms, and 6 ms in the worst known case."""
 
 
 class FilterParsing:
-    """Parses the filters of all clients.
-
-    has_worker: the shell carries out ParseFilter. Without a worker, as in a LocalCluster, all filters are parsed here.
-    _next:      by connection, the job for the text of its next frame.
-    _awaited:   by connection, the job for which its next frame had to wait when it was last tried.
-    _underway:  by user, the job that the worker has.
-    """
+    """Schedules the parsing of all clients' filters, inline or in the worker process."""
 
     def __init__(self, out: Output, limits: FilterLimits) -> None:
         self._out = out
         self._limits = limits
         self._low_limits = msgspec.structs.replace(limits, conjunctions=min(CHEAP_CONJUNCTIONS, limits.conjunctions))
         self.has_worker = False
+        """Whether a worker process is available. Without one, as in a LocalCluster, all filters are parsed inline."""
         self._next: dict[int | None, FilterJob[Any]] = {}
+        """For each connection, the parse job of its next frame."""
         self._awaited: dict[int | None, FilterJob[Any]] = {}
+        """For each connection, the job that blocked its next frame at the last attempt."""
         self._underway: dict[str, FilterJob[Any]] = {}
+        """For each user, the job that the worker is running."""
 
     def subscription(self, session: Session, text: str) -> FilterJob[ParsedSubscription]:
-        """Return the job for a client's next frame, a Subscribe. It is kept until `forget`."""
+        """Return the parse job for a client's next Subscribe frame. The job is cached until `forget`."""
         return self._job(session, FilterTask(text, session.permission, self._limits))
 
     def definition(self, session: Session, frame: Define) -> FilterJob[ParsedDefinition]:
-        """Return the job for a client's next frame, a Define. It is kept until `forget`."""
+        """Return the parse job for a client's next Define frame. The job is cached until `forget`."""
         return self._job(session, DefinitionTask(frame, session.permission, self._limits))
 
     def _job(self, session: Session, task: Task) -> FilterJob[Any]:
         job = self._next.get(session.connection)
-        if job is None or job.task != task:  # also if the permission has changed meanwhile
+        if job is None or job.task != task:  # the task also differs if the permission has changed
             job = self._next[session.connection] = FilterJob(task)
         return job
 
     def must_wait(self, session: Session, job: FilterJob[Any], text: str) -> bool:
-        """Tell whether a client's next frame has to wait for the worker, and note that for `holds`."""
+        """Return whether a client's next frame must wait for the worker, and record the blocking job for `holds`."""
         if self.is_ready(job, text):
             self._awaited.pop(session.connection, None)
             return False
@@ -74,7 +72,9 @@ class FilterParsing:
         return True
 
     def is_ready(self, job: FilterJob[Any], text: str) -> bool:
-        """Tell whether the job for a filter with this text may be taken; if not, give it to the worker in its turn."""
+        """Return whether the job's result can be taken now. If not, submit it to the worker once the user has no other
+        task there.
+        """
         if not self.has_worker or job.result is not None:
             return True
         if not job.needs_worker and len(text) <= CHEAP_CHARACTERS:
@@ -90,22 +90,22 @@ class FilterParsing:
         return False
 
     def allowance_cost(self, cost_us: int) -> int:
-        """Return how much of a filter's cost is taken off its client's allowance.
+        """Return how much of a filter's CPU time to charge to its client's scheduling allowance.
 
-        With a worker it is one turn at most: the connection point would run empty rounds to pay off a larger debt.
+        With a worker, the charge is capped at one turn. A larger debt would make the connection point run empty rounds.
         """
         return min(cost_us, TURN_US) if self.has_worker else cost_us
 
     def holds(self, connection: int) -> bool:
-        """Tell whether the next frame of this connection waits for the worker process to parse its filter."""
+        """Return whether the connection's next frame is waiting for the worker process to parse its filter."""
         return connection in self._awaited and self._awaited[connection].needs_worker
 
     def parsed(self, event: FilterParsed) -> None:
-        """Keep the worker's result in its job; run the task here if the worker has failed."""
+        """Store the worker's result in its job. If the worker failed, run the task inline."""
         job = self._underway.pop(event.user)
         job.result, job.needs_worker = event.result or job.peek(), False
 
     def forget(self, connection: int | None) -> None:
-        """Drop the jobs for a frame that is handled, or whose connection has ended."""
+        """Drop a connection's cached parse jobs, after its frame is handled or the connection closes."""
         self._next.pop(connection, None)
         self._awaited.pop(connection, None)

@@ -1,7 +1,7 @@
-"""Counts the bytes of each user's filters, as the matchers get them, for the role's limit `filter_bytes`.
+"""Enforces a role's `filter_bytes` quota on the total size of each user's normalised filters.
 
-Only a client's request to add or enlarge a filter is refused. Filters that come from disk, move here with a session, or
-grow as a role changes are counted and always kept, so a user can be over its quota.
+Only a client's request to add or enlarge a filter is rejected. Filters that are recovered from disk, migrate here, or
+grow through a role change are always accepted, so a user can exceed the quota.
 """
 
 from __future__ import annotations
@@ -15,27 +15,28 @@ from cluster.messages import SubscriptionChange
 
 @dataclass(slots=True, weakref_slot=True)
 class FilterAccount:
-    """The filters of all sessions of one user. is_full: a filter was refused, and none has been removed since."""
+    """The total size of one user's filters across all sessions."""
 
     size: int = 0
     is_full: bool = False
+    """Whether a filter was rejected and no space has been freed since."""
 
 
 class FilterQuotas:
-    """The accounts by user; each lasts as long as a session refers to it."""
+    """The filter-size accounts of all users. An account is dropped when no session refers to it."""
 
     def __init__(self) -> None:
         self._accounts: WeakValueDictionary[str, FilterAccount] = WeakValueDictionary()
 
     def account(self, user: str) -> FilterAccount:
-        """Return a user's account."""
+        """Return a user's filter-size account, creating it if necessary."""
         return self._accounts.setdefault(user, FilterAccount())
 
 
 class HeldFilters(dict[int, SubscriptionChange]):
-    """By number, the change that has set each open subscription of a session. Change it only by `[] =` and `del`.
+    """Maps a session's open subscription numbers to their latest changes, and tracks the size of their filters.
 
-    size: the bytes of their normal forms. account: where these are counted too; None without users.
+    Modify it only by item assignment and `del`; other dict methods bypass the accounting.
     """
 
     __slots__ = ("account", "size")
@@ -44,6 +45,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
         super().__init__()
         self.size = 0
         self.account: FilterAccount | None = None
+        """The user's account that is also charged; None for an anonymous client."""
 
     def __setitem__(self, number: int, change: SubscriptionChange) -> None:
         self._grow(change.size - self._size_of(number))
@@ -54,7 +56,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
         super().__delitem__(number)
 
     def charge_to(self, account: FilterAccount | None) -> None:
-        """Count the filters in this account from now on; None when the session ends."""
+        """Transfer the size of these filters to another account. Pass None when the session ends."""
         if account is not self.account:
             size = self.size
             self._grow(-size)
@@ -62,7 +64,9 @@ class HeldFilters(dict[int, SubscriptionChange]):
             self._grow(size)
 
     def refusal(self, sizes: Mapping[int, int], limit: int | None) -> str:
-        """Return why subscriptions cannot get normal forms of these sizes, by number; "" if they can."""
+        """Check new filter sizes, by subscription number, against the quota. Return the error message, or "" if they
+        fit.
+        """
         account = self.account
         if account is None or limit is None:
             return ""

@@ -29,34 +29,34 @@ from cluster.wire.frames import Define
 
 
 class ParsedSubscription(NamedTuple):
-    """What a subscription's text comes to.
-
-    merges:      the work that its normal form took (`language/normalise.py`), also if it is refused.
-    error:       why it is refused; then the following fields are empty.
-    filter:      the text before the rule.
-    normal_form: for the matchers; empty for a filter with `$names`, whose form depends on its client's context.
-    shared:      the condition that runs a shared rule. Then `filter` is the whole text, and there is no `rule`.
-    template:    the tree of the filter, with its `$names` if it has any; None for a shared rule.
-    """
+    """The result of parsing and normalising a subscription's text."""
 
     merges: int
+    """The CPU cost of normalisation, in conjunction merges. It is set even if the filter was rejected."""
     error: FilterError | None = None
+    """Why the subscription was rejected. If set, the following fields are empty."""
     filter: str = ""
+    """The text before the rule."""
     rule: Query | None = None
     normal_form: bytes = b""
+    """The encoded filter for the matchers; empty if it has `$names`, because it then depends on the client's
+    context.
+    """
     shared: Definition | None = None
+    """The condition that runs a `shared` rule. If set, `filter` is the whole text and `rule` is None."""
     template: Tree | None = None
+    """The filter's tree, including any `$names`; None for a shared rule."""
 
 
 class FilterTask(NamedTuple):
-    """A subscription's text, and all else that its normal form depends on."""
+    """A task that parses a subscription's text and normalises it under a user's permission."""
 
     text: str
     permission: Permission
     limits: FilterLimits
 
     def run(self) -> ParsedSubscription:
-        """Parse the text. Cost: some 50 microseconds as a rule, up to 250 milliseconds."""
+        """Parse and normalise the subscription. This typically takes 50 µs, and at most 250 ms."""
         before = Work.merges
         try:
             filter, rule = read_subscription(self.text, self.limits)
@@ -75,7 +75,7 @@ class FilterTask(NamedTuple):
 
 
 class NormalisedTree(NamedTuple):
-    """The result of a TreeTask. The fields are as in ParsedSubscription."""
+    """The result of a TreeTask: the CPU cost in merges, and either an error or the encoded normal form."""
 
     merges: int
     error: FilterError | None = None
@@ -83,25 +83,25 @@ class NormalisedTree(NamedTuple):
 
 
 class TreeTask(NamedTuple):
-    """A filter with values in place of its `$names`, and all else that its normal form depends on."""
+    """A task that normalises a filter tree whose `$names` have already been substituted."""
 
     tree: Tree
     permission: Permission
     limits: FilterLimits
 
     def run(self) -> NormalisedTree:
-        """Work out the normal form of the tree together with the permission."""
+        """Compute the normal form of the filter combined with the user's permission."""
         before = Work.merges
         try:
             form = encode_normal(self.permission.joined(self.tree, self.limits))
         except FilterError as error:
-            # The error is stored. Its copy has no traceback, which would keep the unfinished normal form in memory.
+            # Store a copy of the error: the original's traceback would keep the partial normal form in memory.
             return NormalisedTree(Work.merges - before, copy.copy(error))
         return NormalisedTree(Work.merges - before, None, form)
 
 
 class ParsedDefinition(NamedTuple):
-    """The result of a DefinitionTask. merges, error: as in ParsedSubscription."""
+    """The result of a DefinitionTask: the CPU cost in merges, and either an error or the parsed definition."""
 
     merges: int
     error: FilterError | RefusedError | None = None
@@ -109,14 +109,14 @@ class ParsedDefinition(NamedTuple):
 
 
 class DefinitionTask(NamedTuple):
-    """A request about a condition, and all else that its check depends on."""
+    """A task that validates a Define request under a user's permission."""
 
     frame: Define
     permission: Permission
     limits: FilterLimits
 
     def run(self) -> ParsedDefinition:
-        """Check the request, and parse its text if it defines something."""
+        """Validate the request and, for `define` and `replace`, parse the condition's text."""
         frame, permission, before = self.frame, self.permission, Work.merges
         try:
             check_request(frame)
@@ -137,7 +137,9 @@ Result = TypeVar("Result", ParsedSubscription, NormalisedTree, ParsedDefinition)
 
 
 class FilterJob(Generic[Result]):
-    """A task, and its result once there is one. needs_worker: it was found costly, and the worker has not answered."""
+    """A filter task with its cached result. `needs_worker` is set while an expensive task waits for the worker
+    process.
+    """
 
     __slots__ = ("_is_counted", "needs_worker", "result", "task")
 
@@ -148,13 +150,15 @@ class FilterJob(Generic[Result]):
         self._is_counted = False
 
     def peek(self) -> Result:
-        """Return the result; run the task here if there is none."""
+        """Return the result, running the task inline if it has not run yet."""
         if self.result is None:
             self.result, self.needs_worker = cast("Result", self.task.run()), False
         return self.result
 
     def take(self) -> Result:
-        """Return the same as `peek`. The first call adds the task's merges to `Work`, wherever and whenever it ran."""
+        """Return the result like `peek`, and on the first call charge the task's CPU cost to `Work`, wherever it
+        ran.
+        """
         if self.result is not None and not self._is_counted:
             Work.merges += self.result.merges
         self._is_counted = True
@@ -162,7 +166,7 @@ class FilterJob(Generic[Result]):
 
 
 def permitted_form(filter: Filter, permission: Permission, limits: FilterLimits) -> bytes:
-    """Return what the matchers get for a filter of a user with this permission. Raises FilterError."""
+    """Return the encoded normal form of a filter combined with the user's permission. Raises FilterError."""
     if not permission.user and permission.unrestricted_receive:
         return encode_normal(filter.normal_form)
     return encode_normal(permission.joined(filter.tree, limits))

@@ -1,14 +1,13 @@
-"""How much work the filters of new subscriptions may be, so that nobody's notifications wait for them.
+"""Rate-limits the CPU time spent on new filters, so that subscribing cannot delay other clients' notifications.
 
-A filter of the usual kind takes some 50 microseconds, the costliest ones that are allowed 10 to 250 milliseconds. A
-worker process parses those (`filter_parsing.py`), but it needs a core too, and the matchers have to file the result. So
-there are budgets, in microseconds of work by the second:
+A typical filter takes about 50 µs, and the most expensive permitted ones 10 to 250 ms. A worker process parses those
+(`filter_parsing.py`), but it still uses a core, and the matchers must index the result. Token buckets limit this work:
 
-    for each user                 `filter_ms_per_s` of its role
-    for all clients without one   COSTLY_US_PER_S, for what a filter takes beyond a millisecond
+    per user                 the role's `filter_ms_per_s`
+    all anonymous clients    COSTLY_US_PER_S, counting only the time beyond 1 ms per filter
 
-While a budget is overdrawn, the subscriptions of that user have to wait; of clients without a user only those with a
-long filter, so that the usual ones are never held up.
+While a bucket is overdrawn, that user's subscription requests wait. Anonymous clients wait only with long filters, so
+typical ones are never delayed.
 """
 
 from __future__ import annotations
@@ -22,35 +21,37 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket
 
 MERGE_US: Final = 6
-"""What each merge costs that the normal form took (`language/normalise.py`), also if the filter was refused."""
+"""Estimated CPU time of one conjunction merge during normalisation, in microseconds."""
 BURST_S: Final = 25
-"""What a user has not used for so long is there for it: a client opens all its subscriptions as it connects. With the
-default of 20 ms a second these are 10,000 of the usual kind at once."""
+"""The burst size of a user's filter budget, in seconds of its rate. A client opens all its subscriptions on connecting.
+
+At the default rate of 20 ms per second, this allows 10,000 typical filters at once.
+"""
 COSTLY_US: Final = 1_000
 COSTLY_US_PER_S: Final = 50_000
 COSTLY_US_MOST: Final = 125_000
-"""At once: ten of the largest normal forms."""
+"""The burst size of the anonymous clients' filter budget: about ten of the largest normal forms."""
 LONG: Final = 100
-"""A client without a user waits for the budget only if its filter has more characters than this."""
+"""An anonymous client waits for the budget only if its filter has more characters than this."""
 
 
 class FilterWork:
-    """The budgets of all users.
-
-    _users:   the budgets by user and `filter_ms_per_s`: one user's tokens may name roles with different limits.
-    _waiting: the connections whose next frame has to wait for a budget.
-    """
+    """The token buckets that limit each user's CPU time for filters."""
 
     def __init__(self, clock: Clock, table: ClientTable, counters: Counters) -> None:
         self._clock = clock
         self._table = table
         self._counters = counters
         self._users: dict[tuple[str, int], Bucket] = {}
+        """The buckets by (user, `filter_ms_per_s`), because a user's login tokens may name roles with different
+        limits.
+        """
         self._others = Bucket(COSTLY_US_MOST, 1000 * COSTLY_US_MOST / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()
+        """The connections whose next frame is throttled."""
 
     def _bucket(self, connection: Connection) -> Bucket | None:
-        """Return the budget for the connection's user; None if it has no limit."""
+        """Return the token bucket of the connection's user, or None if the user has no limit."""
         user, limit = connection.permission.user, connection.permission.limits.filter_ms_per_s
         if not user:
             return self._others
@@ -62,9 +63,10 @@ class FilterWork:
         return bucket
 
     def must_wait(self, connection: Connection, filter: str | None) -> bool:
-        """Tell whether a request has to wait because the budget for filters is used up.
+        """Return whether a request must wait because the user's filter budget is exhausted.
 
-        filter: the request's filter; None for a request that is to wait as one with a long filter does.
+        Args:
+            filter: The request's filter, or None to treat the request as having a long filter.
         """
         bucket = self._bucket(connection)
         waits = (
@@ -79,11 +81,11 @@ class FilterWork:
         return waits
 
     def holds(self, connection: int | None) -> bool:
-        """Tell whether the next subscription of this connection waits for a budget."""
+        """Return whether the connection's next request is throttled by the filter budget."""
         return connection in self._waiting
 
     def spend(self, connection: Connection, cost_us: int) -> None:
-        """Count what a subscription has cost, be it refused."""
+        """Charge a subscription request's CPU time to its user, even if the request was rejected."""
         bucket = self._bucket(connection)
         if bucket is self._others:
             cost_us -= COSTLY_US
@@ -91,12 +93,12 @@ class FilterWork:
             bucket.take(cost_us, self._clock.now_ms)
 
     def tick(self, elapsed_ms: int) -> None:
-        """Count the time that clients wait. elapsed_ms: since the last call."""
+        """Add the time since the last tick to the throttling metric, once per throttled connection."""
         self._waiting &= self._table.connections.keys()
         self._counters["throttled_filters_us"] += 1000 * elapsed_ms * len(self._waiting)
 
     def tidy(self) -> None:
-        """Forget the budgets of which nothing is used; called now and then."""
+        """Drop the token buckets of idle users. Called periodically."""
         for key in [key for key, bucket in self._users.items() if self._is_full(bucket)]:
             del self._users[key]
 

@@ -1,19 +1,17 @@
-"""Joins the permission of its user to each subscription, and changes that when the permission changes.
+"""Combines each subscription's filter with its user's receive permission, and reapplies it when the permission changes.
 
-A client receives what both its filter and the permission let through. The matchers get the two as one normal form and
-know nothing of users. From the moment at which a permission changes:
+The matchers get the filter and the permission as one normal form, and know nothing about users. When a permission
+changes:
 
-    1. a guard (`guard.py`) stands at the client's queue
-    2. each subscription gets its new normal form, as if the client had updated it: so nothing is lost or doubled. A few
-       at a time, as the work is done between the requests of all clients
-    3. when the matchers have confirmed the last one, the coordinator is told that the users are in force here
+    1. a guard (`delivery/guard.py`) immediately filters the client's queue by the new permission
+    2. each subscription is updated with its new normal form, a few per round, without loss or duplication
+    3. once the matchers have confirmed all updates, the coordinator is notified that the new users file is in effect
 
-Normal forms that come from disk, or from another connection point with a session, were made under a permission that may
-have changed since. They are worked out anew, behind a guard, unless there never were any users.
+Normal forms that are recovered from disk or migrate here may reflect an outdated permission. They are recomputed in the
+same way, unless authentication has never been enabled.
 
-Each role has its own groups of shared subscriptions. With another role they change their groups, in step 2.
-
-A session that is durable stays when its user is disabled, and ends when the user is removed.
+Shared-subscription groups are per role, so step 2 also moves subscriptions to the groups of a new role. A durable
+session survives when its user is disabled, and ends when the user is removed.
 """
 
 from __future__ import annotations
@@ -47,21 +45,15 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
 RENEWED_BYTES = 10_000
-"""Normal forms that are worked out in a round, as far as the last one does not go over the bytes: about a millisecond,
-or as long as the costliest filter that is allowed takes."""
+"""Maximum number and bytes of normal forms recomputed per round, about 1 ms of work. The last one may exceed the
+bytes.
+"""
 RENEWALS_UNDERWAY = 200
-"""At most; the other changes that may be underway are for requests of clients."""
+"""Maximum unconfirmed updates caused by permission changes. The remaining capacity is left for client requests."""
 
 
 class ReceivePermissions:
-    """Keeps the normal forms of all subscriptions in line with the permissions.
-
-    _waiting:  sessions with subscriptions that are still to get another normal form: `ClientSubscriptions.outdated`.
-    _underway: by number, the changes that the matchers have not confirmed, each with its session and the guard that
-               waits for it.
-    _is_told:  whether the coordinator knows that the present users are in force here.
-    renewed_shared: a subscription with a shared rule has got a new normal form; whoever reads this clears it.
-    """
+    """Keeps the normal forms of all subscriptions consistent with their users' current permissions."""
 
     def __init__(
         self,
@@ -87,13 +79,19 @@ class ReceivePermissions:
         self._durable_sessions = durable_sessions
         self.limits = config.filter_limits
         self._waiting: deque[Session] = deque()
+        """Sessions that still have subscriptions to update."""
         self._underway: dict[int, tuple[Session, Guard | None]] = {}
+        """The unconfirmed changes by number, each with its session and the guard that waits for it."""
         self._is_told = True
+        """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
+        """Set when a subscription with a shared rule gets a new normal form. The reader must clear it."""
 
     def own_form(self, session: Session, number: int) -> bytes:
-        """Return the normal form of a subscription's filter without the permission, as far as the present limits let it
-        be worked out."""
+        """Return the normal form of a subscription's filter without the user's permission.
+
+        If the filter exceeds the current limits, return the form that the matchers have instead.
+        """
         form = session.subscriptions.held[number].normal_form
         assert form is not None, "a closed subscription"
         if session.context_filters is not None and number in session.context_filters.by_number:
@@ -107,10 +105,10 @@ class ReceivePermissions:
         except FilterError:
             return form
 
-    # Which permission a session has -------------------------------------------------------------------------------
+    # Applying a permission ----------------------------------------------------------------------------------------
 
     def hold(self, session: Session, permission: Permission) -> None:
-        """Let this permission hold for a session from here on."""
+        """Apply a permission to a session, and schedule the update of its subscriptions if necessary."""
         subscriptions = session.subscriptions
         session.permission = permission
         self._charge(session, permission.user)
@@ -137,7 +135,7 @@ class ReceivePermissions:
         session.subscriptions.held.charge_to(self._filter_quotas.account(user) if user else None)
 
     def install(self, changed: set[str]) -> None:
-        """Take note that the users have changed; changed: as `Authentication.install` returns it."""
+        """Reapply permissions after the users file has changed. `changed` names the affected users."""
         self._is_told = False
         for session in list(self._table.sessions.values()) if changed else ():
             if session.connection is not None:
@@ -147,29 +145,29 @@ class ReceivePermissions:
         self._see_in_force()
 
     def take_up(self, session: Session) -> None:
-        """Let the present permission hold for a durable session without a connection.
+        """Apply its owner's current permission to a disconnected durable session.
 
-        Where its user has none, it waits: the user may be disabled, be somebody who is not in the file and has to log
-        in first, or be added later, if the session is older than the users.
+        If the owner has no permission, the session waits. The user may be disabled, may be an external user who must
+        log in first, or may be added later.
         """
         permission = self._gate.permission(owner_of(session.client_id), session.guest)
         if permission is None:
             self._charge(session, owner_of(session.client_id))
             return
         if permission is EVERYTHING_ALLOWED and session.durable is not None and not session.durable.is_owned:
-            session.subscriptions.permission = permission  # its normal forms were made without users as well
+            session.subscriptions.permission = permission  # its filters were also normalised without authentication
         self.hold(session, permission)
 
     def take_up_restored(self) -> None:
-        """Do that for all sessions from disk, now that it is known who the users are."""
+        """Apply permissions to all sessions recovered from disk, once the users are known."""
         for session in self._table.sessions.values():
             if session.subscriptions.permission is None:
                 self.take_up(session)
 
-    # New normal forms ---------------------------------------------------------------------------------------------
+    # Updating normal forms ----------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Give some more subscriptions their new normal forms, as far as earlier ones are confirmed."""
+        """Update the next batch of subscriptions with outdated permissions, within the limit on unconfirmed changes."""
         if not self._waiting or self._membership.recovering:
             return
         count = size = 0
@@ -187,11 +185,12 @@ class ReceivePermissions:
         self._see_in_force()
 
     def _renew(self, session: Session, number: int) -> int:
-        """Give a subscription the normal form that it has under the present permission; return what it cost, in
-        bytes."""
+        """Update a subscription's normal form for the current permission. Return the bytes processed, as a cost
+        estimate.
+        """
         held = session.subscriptions.held.get(number)
         if held is None or held.normal_form is None:
-            # It was closed meanwhile, and the matchers find it by its former normal form until they know.
+            # The subscription was closed, but its old normal form still matches until the removal is confirmed.
             self._await(session, session.subscriptions.closing.get(number, 0))
             return 0
         spelling = session.spelling(number)
@@ -206,7 +205,7 @@ class ReceivePermissions:
         return len(spelling) + len(form)
 
     def _renew_group(self, session: Session, number: int) -> None:
-        """Move a shared subscription to the group of its user's present role, unless it is there."""
+        """Move a shared subscription to the group of its user's current role, if necessary."""
         follow_role(session, number)
         held = session.subscriptions.held[number]
         if held.member != group_member(session, number):
@@ -216,13 +215,13 @@ class ReceivePermissions:
             self._await(session, change.change)
 
     def _renewed_form(self, session: Session, spelling: str, former: bytes) -> bytes:
-        """Return the normal form under the present permission.
+        """Return a subscription's normal form under the current permission.
 
-        Where that would be too large, the matchers get the filter alone; and what they have, if the filter itself is
-        beyond the limits by now. Then the guard does the rest.
+        If that is too large, return the filter alone; if the filter itself now exceeds the limits, return `former`. In
+        both cases the guard stays in place and enforces the permission.
         """
         if is_shared(spelling, self.limits):
-            # Another permission has another condition, which may not run yet.
+            # A different permission maps to a different shared condition, which may not be running yet.
             self.renewed_shared = True
             try:
                 return shared_form(shared_definition(spelling, session.permission.receives, self.limits))
@@ -241,14 +240,14 @@ class ReceivePermissions:
         return form
 
     def _await(self, session: Session, change: int) -> None:
-        """Let the session's guard wait until this change is confirmed, if it is not."""
+        """Keep the session's guard in place until the matchers have confirmed this change."""
         if change in self._changes.underway and self._underway.get(change) != (session, session.guard):
             self._underway[change] = session, session.guard
             if session.guard is not None:
                 session.guard.unanswered += 1
 
     def answered(self, change: int) -> None:
-        """Take note that the matchers have confirmed a change of any subscription."""
+        """Handle the matchers' confirmation of a subscription change. Changes unrelated to permissions are ignored."""
         found = self._underway.pop(change, None)
         if found is None:
             return
@@ -259,7 +258,7 @@ class ReceivePermissions:
         self._see_in_force()
 
     def _see_renewed(self, session: Session, guard: Guard | None) -> None:
-        """Let what is taken in from here on pass the guard, if the matchers have all new normal forms of a session."""
+        """Once the matchers have all of a session's new normal forms, exempt later publications from its guard."""
         if session.subscriptions.outdated:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:
@@ -267,7 +266,7 @@ class ReceivePermissions:
         self._durable_sessions.greet(session)
 
     def _see_in_force(self) -> None:
-        """Tell the coordinator, once, when the present users are in force for everything that is here."""
+        """Notify the coordinator once, when the current users file is in effect for every session here."""
         if not self._is_told and not self._waiting and not self._underway:
             self._is_told = True
             self._out.append(Send(COORDINATOR_PEER, UsersInForce(self._gate.version)))

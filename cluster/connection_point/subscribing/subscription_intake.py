@@ -1,4 +1,4 @@
-"""From Subscribe to Done: checks a filter, sends its normal form to the matchers, and answers when they confirm it."""
+"""Handles Subscribe and Unsubscribe: validates the request, updates the matchers, and replies once they confirm."""
 
 from __future__ import annotations
 
@@ -43,16 +43,15 @@ from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
 from cluster.wire.results import NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
-"""The policies that a durable session may have; see `durable/`."""
+"""The queue policies that a durable session supports."""
 CHANGE_US = 20
-"""What a change costs, in microseconds; and one more for every two bytes of its filter, and for every ten bytes of the
-normal form."""
+"""Estimated base CPU time of a subscription change, in microseconds. The filter's size adds to it."""
 CONDITION_US = 3
-"""What it costs to find out whether a role grants the results of one condition."""
+"""Estimated CPU time to check whether a role may receive one condition's results, in microseconds."""
 
 
 class _AcceptedSubscription(NamedTuple):
-    """A request that has passed all checks. policy: of its queue. stored_policy: as `split_policy` returns it."""
+    """A validated Subscribe request. `policy` is the parsed queue policy, and `stored_policy` the text to store."""
 
     filter: str
     rule: Query | None
@@ -106,7 +105,7 @@ class SubscriptionIntake:
         self._validity = validity
 
     def must_wait(self, session: Session, frame: frames.Subscribe) -> bool:
-        """Tell whether the request has to wait for the worker that parses costly filters."""
+        """Return whether a Subscribe must wait for the worker process that parses expensive filters."""
         parsing = self._filter_parsing
         if not parsing.has_worker:
             return False
@@ -116,7 +115,7 @@ class SubscriptionIntake:
         )
 
     def subscribe(self, session: Session, frame: frames.Subscribe) -> int:
-        """Check the request and pass it on; return what it cost, in microseconds."""
+        """Validate a Subscribe, and open or update the subscription. Return the estimated CPU time in microseconds."""
         if not 0 <= frame.number < 1 << SUBSCRIPTION_BITS:
             raise Refusal("malformed", f"subscription number {frame.number}, allowed is below {1 << SUBSCRIPTION_BITS}")
         cost = CHANGE_US + len(frame.filter) // 2
@@ -143,9 +142,11 @@ class SubscriptionIntake:
         return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
 
     def _warn_of_withheld_results(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Explain why the role keeps results from a new filter, if it does; return the cost, in microseconds.
+        """Warn if the user's role hides condition results that a new filter selects. Return the CPU time in
+        microseconds.
 
-        That is no refusal: the role or the condition may change, and readings may have an attribute `condition`.
+        This is not an error, because the role or the condition may change, and readings may have a `condition`
+        attribute.
         """
         conditions = self._public_conditions
         warning = session.permission.results.warning(decode_normal(normal_form), conditions)
@@ -159,20 +160,20 @@ class SubscriptionIntake:
         self._out.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
 
     def _limit(self, session: Session) -> int:
-        """Return how many subscriptions the session may have."""
+        """Return the session's maximum number of subscriptions."""
         limit, of_role = self._limits.subscriptions, session.permission.limits.subscriptions
         return limit if of_role is None else min(limit, of_role)
 
     def _counts_by_parity(self, session: Session, number: int) -> bool:
-        """Tell whether this is a new subscription of an MQTT client that has reached the limit.
+        """Return whether this is a new subscription of an MQTT client that has reached its subscription limit.
 
-        Its odd numbers only fetch what is retained (`cluster/mqtt/subscribing.py`), and have a limit of their own.
+        For MQTT, odd-numbered subscriptions only fetch retained messages, and are counted against a separate limit.
         """
         held = session.subscriptions.held
         return number not in held and len(held) >= self._limit(session) and self._is_mqtt(session)
 
     def _check_count(self, session: Session, number: int) -> None:
-        """Raise RefusedError if the subscription is one too many."""
+        """Raise RefusedError if a new subscription would exceed the session's limit."""
         held, limit = session.subscriptions.held, self._limit(session)
         count = sum(one % 2 == number % 2 for one in held) if self._counts_by_parity(session, number) else len(held)
         if number not in held and count >= limit:
@@ -180,14 +181,14 @@ class SubscriptionIntake:
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
 
     def _check_quota(self, session: Session, number: int, size: int) -> None:
-        """Raise RefusedError if the user's filters have no space for a normal form of this size."""
+        """Raise RefusedError if a normal form of this size would exceed the user's filter quota."""
         held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
         if reason := held.refusal({number: size}, limit):
             self._counters["refused_subscriptions"] += 1
             raise RefusedError(reason, code="too_many", limit=limit)
 
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
-        """Check policy, filter and rule against the session. Raises PolicyError or FilterError."""
+        """Validate the queue policy, filter and rule for this session. Raises PolicyError or FilterError."""
         limits = self._receive_permissions.limits
         queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
         policy = policy_of(queue_policy, limits)
@@ -214,7 +215,7 @@ class SubscriptionIntake:
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
             if rule is not None and session.folds[frame.number].awaits_state:
-                valid = False  # it is in the state that is about to come
+                valid = False  # the migrating rule state already includes the retained publications
         assert session.connection is not None, "nobody asks"
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
@@ -228,14 +229,14 @@ class SubscriptionIntake:
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
-            # Also where a rule's state has brought the first valid publications.
+            # Pass `asks_for_valid`, which stays true even if migrated rule state supplied the retained publications.
             self._contexts.open(session, frame.number, with_names, valid=asks_for_valid, again=frame.again)
 
     def _is_mqtt(self, session: Session) -> bool:
         return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
-        """Close a subscription, and have the matchers remove it; if it is not open, answer at once."""
+        """Close a subscription, and remove it from the matchers. If it is not open, reply immediately."""
         subscriptions = session.subscriptions
         if frame.number not in subscriptions.held:
             self._out.write(session, frames.Done(frame.request))
@@ -250,7 +251,7 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
-        del subscriptions.held[frame.number]  # last, as `Changes.note` reads the size of the filter from it
+        del subscriptions.held[frame.number]  # last, because `Changes.note` reads the filter's size from this entry
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
         closed = number if normal_form is None else None
@@ -269,7 +270,7 @@ class SubscriptionIntake:
         self._changes.send(session.access_point, [change])
 
     def changed(self, numbers: list[int]) -> None:
-        """Tell the clients of changes that the matchers have confirmed."""
+        """Complete the subscription changes that the matchers have confirmed, and reply to their clients."""
         for change in self._changes.answered(numbers):
             self._receive_permissions.answered(change.message.change)
             session = self._table.sessions.get(change.session)
@@ -287,12 +288,13 @@ class SubscriptionIntake:
                 subscriptions.live[closed] = False
                 self._folds.close(session, closed)
                 self._contexts.close(session, closed)
-                subscriptions.initials.pop(closed, None)  # not before: until here what was given may still come live
+                # Only now: until the matchers confirm, retained publications could still arrive as live duplicates.
+                subscriptions.initials.pop(closed, None)
                 subscriptions.closed_any = subscriptions.closed_now = True
                 self._table.touched[change.session] = session
             done = frames.Done(change.request, change.warning)
             if session.durable is None:
-                self._drop_reports.send(session)  # under the policy that it had
+                self._drop_reports.send(session)  # report earlier drops under the previous policy
                 self._out.write(session, done)
             elif change.connection == session.connection:
                 self._journal.when(change.portion, partial(self._done, session, change.connection, done))
@@ -303,8 +305,9 @@ class SubscriptionIntake:
         self._client_departure.see_emptied()
 
     def ask_for_valid(self) -> None:
-        """After a recovery, look for valid publications for the subscriptions to which an earlier incarnation had not
-        given everything; the matchers hold them again."""
+        """After a recovery, resume the delivery of retained publications to subscriptions that had not received them
+        all.
+        """
         for number, session in self._table.sessions.items():
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)
@@ -317,9 +320,10 @@ class SubscriptionIntake:
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:
-    """Raise RefusedError for an unknown `initial`, and if an update asks for what is valid.
+    """Raise RefusedError if `initial` is unknown, or if an update of an open subscription requests retained
+    publications.
 
-    A durable session may ask again, as the answer can be lost with a connection. It gets what is valid only once.
+    A durable session may repeat the request, because the reply can be lost. It still receives them only once.
     """
     if frame.initial not in (INITIAL_NONE, INITIAL_VALID):
         raise RefusedError(f"initial {frame.initial[:32]!r}, known are {INITIAL_NONE}, {INITIAL_VALID}", code="initial")

@@ -1,8 +1,8 @@
-"""Subscriptions whose filters have `$names`, and follow their client's context. In reading order:
+"""Subscriptions whose filters use context variables (`$name`), which follow the values that their client sets.
 
-    filters    one client's such filters: what the matchers hold of each, and the exact check of what they find
-    switching  from SetContext to Done: all of a client's subscriptions change in one step
-    barrier    tells when every matcher has handled the publications that were underway
+    filters    one client's filters: the padded form for the matchers, and the exact check of their matches
+    switching  handles SetContext, switching all of a client's subscriptions atomically
+    barrier    detects when every matcher has processed the publications that were in flight
 
-The matchers know nothing of contexts. They hold ordinary normal forms, which let through at least what is wanted.
+The matchers know nothing about contexts. They index ordinary normal forms, which match a superset of the exact filter.
 """

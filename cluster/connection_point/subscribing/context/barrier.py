@@ -1,8 +1,8 @@
-"""Tells when every matcher has handled all publications that access points had sent before some moment.
+"""A barrier that detects when every matcher has processed all publications that the access points sent before it.
 
-A change of a subscription reaches its matcher behind everything that its access point has sent before. So a barrier is
-one change through each access point to each matcher: the removal of a subscription that does not exist. All clients
-that wait at the same time share one barrier.
+A subscription change reaches a matcher after everything that its access point sent earlier. So a barrier is one no-op
+change (removing a nonexistent subscription) through each access point to each matcher. Clients that wait at the same
+time share a barrier.
 """
 
 from __future__ import annotations
@@ -16,29 +16,27 @@ from cluster.view import View
 
 
 class MatcherBarrier:
-    """Numbered barriers, one at a time.
-
-    former:   the view before the present one, between Commit and Retire: its publications may still be underway.
-    _changes: those of the barrier that was sent last, `_sent`, until they are confirmed.
-    _nobody:  the number of a session that does not exist.
-    """
+    """Sends numbered barriers to the matchers, one at a time."""
 
     def __init__(self, membership: Membership, changes: Changes, sessions: Sessions) -> None:
         self._membership = membership
         self._all_changes = changes
         self._sessions = sessions
         self.former: View | None = None
+        """The previous view, between Commit and Retire, while its publications may still be in flight."""
         self._sent = 0
         self._changes: list[int] = []
+        """The unconfirmed changes that make up the latest barrier."""
         self._nobody: int | None = None
+        """An unused session number for the no-op changes."""
 
     @property
     def next(self) -> int:
-        """The number of the first barrier that is sent after this moment."""
+        """The number of the next barrier to be sent."""
         return self._sent + 1
 
     def has_passed(self, barrier: int) -> bool:
-        """Tell whether the matchers have confirmed this barrier; send it if it is its turn."""
+        """Return whether the matchers have confirmed this barrier. Send it if no earlier barrier is pending."""
         while self._changes and self._changes[-1] not in self._all_changes.underway:
             self._changes.pop()
         if barrier > self._sent and not self._changes:
@@ -49,10 +47,10 @@ class MatcherBarrier:
         views = [view for view in (self.former, self._membership.view, self._membership.next) if view is not None]
         access_points = views[0].access_points
         if any(view.access_points != access_points for view in views):
-            return  # access points that come or go cannot be reached from here, so it waits for the end of that
+            return  # joining or leaving access points are unreachable from here, so wait for the transition to end
         self._sent += 1
         if len(access_points) == 1:
-            return  # every later change is behind these publications anyway
+            return  # with one access point, later changes are already ordered after all publications
         if self._nobody is None:
             self._nobody = self._sessions.number()
         subscriptions = _one_for_each_matcher(
@@ -65,7 +63,7 @@ class MatcherBarrier:
 
 
 def _one_for_each_matcher(first: int, views: list[View]) -> list[int]:
-    """Return subscription ids from `first` on, so that each matcher with key groups holds one, in each view."""
+    """Choose subscription ids from `first` upwards, so that every matcher that owns key groups in any view gets one."""
     chosen = set()
     for view in views:
         missing = {slot for copy in view.copies for slot in copy.matchers}

@@ -1,8 +1,8 @@
-"""The filters with `$names` of one client: what the matchers hold of each, and the exact check of what they find.
+"""One client's filters with context variables: the form that the matchers index, and the exact check of their matches.
 
-The matchers hold a filter with the present values and some slack (`language/slack.py`). Each hit is checked here with
-the exact values. Subscriptions share equal predicates, so a step of a client whose hundred filters all say
-`near(lat, lon, $lat, $lon, 500)` binds one predicate.
+The matchers index each filter with the current values and some padding (`language/slack.py`), and every match is
+rechecked here with the exact values. Subscriptions share identical predicates, so when a client with 100 filters on
+`near(lat, lon, $lat, $lon, 500)` moves, only one predicate is rebound.
 """
 
 from __future__ import annotations
@@ -34,24 +34,31 @@ from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 
 REMEMBERED = 10_000
-"""How many notifications of a client's subscriptions with initial="valid" are remembered; about 250 bytes each."""
+"""Number of deliveries tracked per client to deduplicate retained publications after context changes; about 250 bytes
+each.
+"""
 
 _decode_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
 @dataclass(slots=True, eq=False)
 class SharedPredicate:
-    """A predicate with names. exact: with the values in force. filed: with slack. users: numbers of subscriptions."""
+    """A predicate with context variables, shared by all of a client's subscriptions that contain it."""
 
     open: OpenPredicate
     names: tuple[str, ...]
     exact: Tree
+    """The predicate with the current values."""
     filed: Tree
+    """The padded predicate that the matchers index."""
     users: set[int] = field(default_factory=set)
+    """The numbers of the subscriptions that contain the predicate."""
 
 
 class Filing:
-    """A bound filter, and its encoded normal form together with the permission that was last asked about."""
+    """A filter with its variables substituted, for the matchers to index. It caches its normal form for one
+    permission.
+    """
 
     __slots__ = ("_job", "_tree")
 
@@ -60,20 +67,22 @@ class Filing:
         self._job: FilterJob[NormalisedTree] | None = None
 
     def job(self, permission: Permission, limits: FilterLimits) -> FilterJob[NormalisedTree]:
-        """Return the job that makes the normal form, so that the worker can do it before the form is needed."""
+        """Return the job that computes the normal form, so that the worker process can run it in advance."""
         if self._job is None or self._job.task.permission is not permission:
             self._job = FilterJob(TreeTask(self._tree, permission, limits))
         return self._job
 
     def checked_form(self, permission: Permission, limits: FilterLimits) -> bytes:
-        """Return the normal form, empty if nothing can match. Raises FilterError if it is over a limit."""
+        """Return the encoded normal form, or b"" if nothing can match. Raises FilterError if it exceeds a limit."""
         _, error, form = self.job(permission, limits).take()
         if error is not None and error.limit is not None:
-            raise copy.copy(error)  # raising the stored error would lengthen its traceback each time
+            raise copy.copy(error)  # raising the cached error itself would grow its traceback each time
         return form
 
     def form(self, permission: Permission, limits: FilterLimits) -> bytes:
-        """Return the normal form; if a new permission has made it too large, that of the permission alone."""
+        """Return the encoded normal form. If a new permission makes it too large, return the permission's form
+        alone.
+        """
         with contextlib.suppress(FilterError):
             return self.checked_form(permission, limits)
         with contextlib.suppress(FilterError):
@@ -83,77 +92,83 @@ class Filing:
 
 @dataclass(slots=True, eq=False)
 class ContextFilter:
-    """The filter of one subscription.
-
-    predicates: the template's open ones, from left to right.
-    filings:    the matchers hold their disjunction: one, or the old and the new one while the context changes.
-    served:     the filter before the last change of context, whose valid publications have come; None if unknown.
-    """
+    """One subscription's filter with context variables."""
 
     template: Tree
     predicates: list[SharedPredicate]
+    """The template's predicates that use variables, left to right."""
     filings: list[Filing] = field(default_factory=list)
+    """The versions whose union the matchers index: one, or the old and the new one during a context change."""
     served: Tree | None = None
+    """The filter before the last context change, whose retained matches were already delivered; None if unknown."""
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
-        """Return what to file if these predicates are filed anew, and the others stay."""
+        """Return the filter to index if the `changed` predicates are replaced and the others are kept."""
         return Filing(filled(self.template, (changed.get(one, one.filed) for one in self.predicates)))
 
     def filed_form(self, permission: Permission, limits: FilterLimits) -> bytes:
-        """Return what the matchers are to hold."""
+        """Return the encoded normal form for the matchers: the union of all current versions of the filter."""
         forms = [form for one in self.filings if (form := one.form(permission, limits))]
         return encoded_disjunction(forms) if forms else encode_normal(NOTHING)
 
 
 @dataclass(slots=True)
 class ProposedFilter:
-    """A filter that is bound and not checked yet. any_context: what it matches with any values, if that was needed."""
+    """A new filter whose variables are substituted but which is not validated yet."""
 
     filter: ContextFilter
     any_context: Filing | None = None
+    """The filter's widest form over all contexts; computed only if it matches nothing with the current values."""
 
     def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
-        """Yield the jobs that check the filter; the last one decides. Going on past a job that is not done runs it."""
+        """Yield the jobs that validate the filter; the last decides. Advancing past an unfinished job runs it
+        inline.
+        """
         job = self.filter.filings[0].job(permission, limits)
         yield job
         error = job.peek().error
-        if error is not None and error.limit is None:  # nothing matches with the present values
+        if error is not None and error.limit is None:  # nothing matches with the current values
             self.any_context = self.any_context or Filing(widest(self.filter.template))
             yield self.any_context.job(permission, limits)
 
 
 class ContextFilters:
-    """The filters of one client. context: its values in force. valid: its subscriptions with initial="valid".
+    """All filters with context variables of one client.
 
-    by_number:  a subscription stays here if an update takes its names away, as hits in its slack may still come.
-    unserved:   those in `valid` that may lack valid publications which match with the values in force.
-    changes:    numbers of changes of these subscriptions that the matchers may not have confirmed, ascending.
-    changed_us: when the context last changed, microseconds since 1970.
-    _exact:     by number, the filters that have been bound since then.
-    _proposed:  the filter of the client's next Subscribe; dropped when values or shared predicates change.
-    _refiled:   subscriptions whose hits may be missing for publications that were taken in up to `_refiled_us`.
-    _had:       (number, publisher, instance, sequence) of what subscriptions in `valid` have got, the oldest first.
+    Args:
+        context: The client's current values.
+        valid: The numbers of its subscriptions that receive retained publications (initial="valid").
     """
 
     def __init__(self, context: Context, valid: set[int]) -> None:
         self._context = context
         self.valid = valid
         self.unserved: set[int] = set()
+        """Subscriptions in `valid` that may be missing retained publications that match the current values."""
         self.by_number: dict[int, ContextFilter] = {}
+        """The filters by subscription. One stays after an update removes its variables, as padded matches may
+        follow.
+        """
         self.predicates: dict[str, SharedPredicate] = {}
         self.changes: deque[int] = deque()
+        """The numbers of these subscriptions' changes that may still be unconfirmed, ascending."""
         self.changed_us = 0
+        """The Unix time of the last context change."""
         self._exact: dict[int, Tree] = {}
+        """A cache of the filters with the current values substituted, by subscription."""
         self._proposed: ProposedFilter | None = None
+        """The filter of the client's next Subscribe; dropped when the values or the shared predicates change."""
         self._refiled: set[int] = set()
+        """Subscriptions for which the matchers may have missed publications accepted up to `_refiled_us`."""
         self._refiled_us = 0
         self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
+        """Recent deliveries to subscriptions in `valid`, as (number, publisher, instance, sequence), oldest first."""
 
     @classmethod
     def restored(cls, context: Context, valid: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
-        """Return the filters of a durable session from disk or from another home; None if none has names.
+        """Rebuild the filters of a recovered or migrated durable session. Return None if none uses variables.
 
-        Their slack is not known, so the next change of context files them anew.
+        The padding that the matchers have is unknown, so the next context change reindexes the filters.
         """
         filters = cls(context, valid)
         for number, text in texts.items():
@@ -166,13 +181,15 @@ class ContextFilters:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def proposed(self, template: Tree) -> ProposedFilter:
-        """Return the template bound to the values in force, and keep it for `checked`. Raises FilterError."""
+        """Substitute the current values into a new template, and cache the result for `checked`. Raises FilterError."""
         if self._proposed is None or self._proposed.filter.template is not template:
             self._proposed = ProposedFilter(self._filter_of(template, slack=True))
         return self._proposed
 
     def checked(self, template: Tree, permission: Permission, limits: FilterLimits) -> ContextFilter:
-        """Return the filter for `add`. Raises FilterError, also if it cannot match in any context."""
+        """Validate a new template, and return the filter for `add`. Raises FilterError, also if no context can
+        match.
+        """
         proposed, self._proposed = self.proposed(template), None
         *_, last = (job.take() for job in proposed.jobs(permission, limits))
         if last.error is not None:
@@ -203,7 +220,7 @@ class ContextFilters:
             one.users.add(number)
 
     def remove(self, number: int) -> None:
-        """Forget a subscription's filter, if it is here."""
+        """Remove a subscription's filter, if present, and the shared predicates that only it used."""
         filter = self.by_number.pop(number, None)
         if filter is None:
             return
@@ -216,7 +233,7 @@ class ContextFilters:
                 del self.predicates[repr(one.open)]
 
     def exact(self, number: int) -> Tree:
-        """Return a subscription's filter with the values in force."""
+        """Return a subscription's filter with the current context values substituted."""
         found = self._exact.get(number)
         if found is None:
             filter = self.by_number[number]
@@ -224,7 +241,7 @@ class ContextFilters:
         return found
 
     def switch(self, exact: Mapping[SharedPredicate, Tree], filed: Mapping[SharedPredicate, Tree], now_us: int) -> None:
-        """Put these predicates in force."""
+        """Activate the predicates' new exact and padded forms after a context change."""
         for one, tree in exact.items():
             one.exact, one.filed = tree, filed.get(one, one.filed)
         self._exact = {}
@@ -232,14 +249,16 @@ class ContextFilters:
         self.changed_us = now_us
 
     def distrust(self, numbers: Iterable[int], until_us: int) -> None:
-        """Check these subscriptions with or without a hit, for publications that were taken in up to this time."""
+        """Recheck these subscriptions for publications accepted up to `until_us`, even if the matchers did not match
+        them.
+        """
         self._refiled.update(numbers)
         self._refiled_us = max(self._refiled_us, until_us)
 
     # Publications ----------------------------------------------------------------------------------------------------
 
     def admitted(self, chunk: Chunk) -> Chunk:
-        """Return the notifications with the hits that hold under the values in force; without those that have none."""
+        """Recheck a chunk's matches against the exact filters, and drop the notifications that have no match left."""
         numbers = columns.unpack(UINT32, chunk.numbers)
         if self.by_number.keys().isdisjoint(numbers):
             return chunk
@@ -283,7 +302,9 @@ class ContextFilters:
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
     def takes_valid(self, number: int, one: ValidPublication) -> bool:
-        """Tell whether a subscription is to be given a valid publication: it matches now, and has not come before."""
+        """Return whether to deliver a retained publication: it matches the current values and was not delivered
+        before.
+        """
         key = number, one.publisher, one.instance, one.sequence
         if key in self._had:
             self._had.move_to_end(key)
@@ -295,7 +316,7 @@ class ContextFilters:
         return True
 
     def forget_had(self, numbers: set[int]) -> None:
-        """Forget what these subscriptions have got."""
+        """Clear the record of what was delivered to these subscriptions."""
         self._had = OrderedDict.fromkeys(key for key in self._had if key[0] not in numbers)
 
     def _remember(self, key: tuple[int, str, int, int]) -> None:

@@ -1,20 +1,21 @@
-"""From SetContext to Done: all subscriptions of a client change to the new values in one step.
+"""Handles SetContext: switches all of a client's subscriptions to the new context values atomically.
 
-The promise: all of a client's filters judge a publication by the same context, one that was in force while the
-publication was underway. Values within the slack are put in force at once. For other values:
+Guarantee: all of a client's filters evaluate a publication with the same context, one that was current while the
+publication was in flight. Values within the indexed padding take effect immediately. Other changes take three steps:
 
-    1. widen    the matchers get "old or new" for each subscription concerned
-    2. switch   when they have confirmed all of them, the new values are put in force here, and the client gets Done
-    3. narrow   behind a barrier (`barrier.py`), the matchers get the new filters alone
+    1. widen    the matchers index "old or new" for each affected subscription
+    2. switch   once they have confirmed, the new values take effect here, and the client receives Done
+    3. narrow   after a barrier (`barrier.py`), the matchers index only the new filters
 
-The hard case is a publication that was matched before step 1 and arrives here after step 2, as confirmations do not
-pass the exit points. If it has any hit, all refiled subscriptions are checked, so it is judged by the new values alone.
-If it has none, it is judged by the old values alone: the barrier ensures that no matcher had dropped those.
+The hard case is a publication that was matched before step 1 but arrives after step 2, which is possible because
+confirmations bypass the exit points. If it matched any subscription, all reindexed subscriptions are rechecked, so only
+the new values apply. If it matched none, only the old values applied: the barrier ensures that every matcher still had
+them.
 
-Requests that come meanwhile are merged into one change. A change is a generator that yields what its last piece of work
-has cost, or WAIT; so clients take turns, however many subscriptions they have. Until step 2 the client's requests to
-open and close subscriptions wait. A subscription with initial="valid" is given what is valid after each switch, and
-the next change waits for that.
+Requests that arrive meanwhile are merged into one change. A change is a generator that yields the cost of each unit of
+work, or WAIT, so clients are scheduled fairly. Until step 2, the client's subscribe and unsubscribe requests wait.
+After each switch, subscriptions with initial="valid" receive the newly matching retained publications, and the next
+change waits for that.
 """
 
 from __future__ import annotations
@@ -53,33 +54,35 @@ from cluster.wire.frames import Done, Refused, SetContext
 
 WAIT = 0
 REQUEST_US, BIND_US, FILE_US = 20, 10, 20
-"""About what it costs to take a request, to bind a predicate, and to make or send a filing."""
+"""Estimated CPU microseconds to accept a request, to bind a predicate, and to build or send a filter for the
+matchers.
+"""
 TURN_US, ROUND_US = 500, 3000
-"""Work for one client at a time, and for all in one round; the last piece may go over it."""
+"""CPU budgets for context changes, per client turn and per round. The last unit of work may exceed them."""
 WAITING_MOST = 256
-"""Requests of one client that wait for their turn."""
+"""Maximum number of queued SetContext requests per client."""
 CLOCKS_US = 1_000_000
-"""How far the clock of another connection point may be ahead."""
+"""The tolerated clock skew between connection points."""
 
 
 @dataclass(slots=True)
 class ContextRequests:
-    """What one client has asked for.
-
-    waiting:   requests whose change has not begun, each with its connection.
-    steps:     the work on them, which ends when none is left.
-    is_locked: a change is before its switch, so the client's subscriptions must stay as they are.
-    """
+    """One client's pending SetContext requests."""
 
     session: Session
     waiting: deque[tuple[int | None, SetContext]] = field(default_factory=deque)
+    """The requests that have not been started, each with its connection."""
     steps: Iterator[int] = field(init=False)
+    """The generator that processes the requests. It ends when none is left."""
     is_locked: bool = False
+    """Whether a change has started but not yet switched. The client's subscriptions must not change meanwhile."""
 
 
 @dataclass(slots=True)
 class ContextChange:
-    """A change that was checked. exact, filed: the predicates that change. filings: by number of the subscription."""
+    """A validated context change: the new values, the changed predicates, and the filters to reindex by
+    subscription.
+    """
 
     context: dict[str, Scalar]
     exact: dict[SharedPredicate, Tree] = field(default_factory=dict)
@@ -88,7 +91,7 @@ class ContextChange:
 
 
 class ContextSwitching:
-    """Changes the contexts of all clients. _busy: by session, those with work to do, in the order of their turns."""
+    """Applies the context changes of all clients."""
 
     def __init__(
         self,
@@ -122,61 +125,66 @@ class ContextSwitching:
         self._client_departure = client_departure
         self._folds = folds
         self._busy: dict[int, ContextRequests] = {}
+        """The sessions that have pending context changes, in round-robin order."""
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def must_wait(self, session: Session, number: int, parsed: ParsedSubscription) -> bool:
-        """Tell whether `read` has to wait for the worker that parses costly filters."""
+        """Return whether `read` must wait for the worker process that normalises expensive filters."""
         template = _template_of(session, number, parsed)
         if template is None:
             return False
         try:
             jobs = _filters_of(session).proposed(template).jobs(session.permission, self._limits)
         except FilterError:
-            return False  # `read` raises it again
+            return False  # `read` will raise the same error
         return any(self._filter_parsing.must_wait(session, job, parsed.filter) for job in jobs)
 
     def read(self, session: Session, number: int, parsed: ParsedSubscription) -> ContextFilter | None:
-        """Return a subscription's new filter, for `open`; None if it needs no check here. Raises FilterError."""
+        """Validate and return a subscription's filter for `open`; None if it does not use variables. Raises
+        FilterError.
+        """
         template = _template_of(session, number, parsed)
         return None if template is None else _filters_of(session).checked(template, session.permission, self._limits)
 
     def open(self, session: Session, number: int, filter: ContextFilter, *, valid: bool, again: bool) -> None:
-        """Put a filter in force that has just been sent to the matchers.
+        """Activate a filter with context variables that has just been sent to the matchers.
 
-        valid: it is new, with initial="valid". again: it was open on an earlier connection.
+        Args:
+            valid: The subscription is new and has initial="valid".
+            again: The subscription was open on an earlier connection.
         """
         filters = _filters_of(session)
         filters.add(number, filter)
         if valid:
             filters.valid.add(number)
         if valid and again and session.durable is None and number not in session.folds:
-            # The client drops what the earlier connection has brought, perhaps under other values and for other
-            # subscriptions. So the next change gives everything anew, and the client leaves out what it has had.
+            # The client drops publications that it received on the earlier connection, possibly under other values or
+            # subscriptions. So the next change resends all retained matches, and the client deduplicates them.
             filters.unserved.add(number)
         self._unconfirmed(filters).append(session.subscriptions.held[number].change)
 
     def close(self, session: Session, number: int) -> None:
-        """Forget a subscription whose end the matchers have confirmed."""
+        """Remove a subscription's filter after the matchers have confirmed that it is closed."""
         if session.context_filters is not None:
             session.context_filters.remove(number)
             session.context_filters.valid.discard(number)
             session.context_filters.unserved.discard(number)
 
     def is_locked(self, session: Session) -> bool:
-        """Tell whether the client's requests to open, update and close subscriptions have to wait."""
+        """Return whether the client's subscribe and unsubscribe requests must wait for a context change."""
         requests = self._busy.get(session.key & SESSION_MASK)
         return requests is not None and requests.is_locked
 
-    # Turns -----------------------------------------------------------------------------------------------------------
+    # Scheduling ------------------------------------------------------------------------------------------------------
 
     def is_full(self, session: Session) -> bool:
-        """Tell whether the client's next SetContext has to wait in its socket."""
+        """Return whether the client's SetContext queue is full, so that its next request must stay unread."""
         requests = self._busy.get(session.key & SESSION_MASK)
         return requests is not None and len(requests.waiting) >= WAITING_MOST
 
     def set_context(self, session: Session, frame: SetContext) -> int:
-        """Take a request, and begin with it if the client has no other; return what that cost, in microseconds."""
+        """Queue a SetContext request, and start it if the client has no other. Return the CPU time in microseconds."""
         cost = REQUEST_US + len(frame.values)
         requests = self._busy.get(session.key & SESSION_MASK)
         if requests is None:
@@ -188,7 +196,7 @@ class ContextSwitching:
         return cost
 
     def step(self) -> None:
-        """Go on with the changes that are underway; called once a round."""
+        """Advance the pending context changes, in round-robin order. Called once per round."""
         if not self._busy or self._membership.recovering:
             return
         spent = 0
@@ -202,9 +210,11 @@ class ContextSwitching:
             self._out.append(Again())
 
     def _turn(self, requests: ContextRequests) -> int:
-        """Work for a client that is not in `_busy`, and put it at the end if work is left; return the cost."""
+        """Run one turn for a client that is not in `_busy`, and requeue it if work remains. Return the CPU time
+        used.
+        """
         session = requests.session
-        # While a durable session moves, both its homes must keep the same context.
+        # While a durable session migrates, the source and the destination must keep the same context.
         is_moving = session.durable is not None and self._client_departure.session_sender.underway
         spent = 0
         while spent < TURN_US and not is_moving:
@@ -222,7 +232,7 @@ class ContextSwitching:
     def _serve(self, requests: ContextRequests) -> Iterator[int]:
         session, waiting = requests.session, requests.waiting
         filters = _filters_of(session)
-        singly = 0  # after a merged change was refused, its requests are tried one by one
+        singly = 0  # requests left to retry one by one after a merged change was rejected
         while waiting:
             while not filters.valid.isdisjoint(session.subscriptions.serving):
                 yield WAIT
@@ -245,7 +255,7 @@ class ContextSwitching:
                 yield REQUEST_US
                 continue
             yield from self._widen(session, filters, change)
-            # A later connection was told the old context in its Welcome, and asks again if it wants the new one.
+            # If the client has reconnected, its Welcome carried the old context, so it repeats the request if needed.
             is_wanted = bool(frames) and connection == session.connection
             if is_wanted:
                 self._switch(session, filters, change)
@@ -258,7 +268,7 @@ class ContextSwitching:
     def _plan(
         self, session: Session, filters: ContextFilters, frames: list[SetContext]
     ) -> Generator[int, None, ContextChange]:
-        """Work out what the requests change, and change nothing. Raises FilterError."""
+        """Compute and validate the effect of the requests without applying it. Raises FilterError."""
         old = session.context
         new = dict(old)
         for frame in frames:
@@ -287,7 +297,7 @@ class ContextSwitching:
         return change
 
     def _check_quota(self, session: Session, change: ContextChange) -> None:
-        """Raise FilterError if the new values enlarge the user's filters beyond their quota."""
+        """Raise FilterError if the new values would push the user's filters over the size quota."""
         limit = session.permission.limits.filter_bytes
         if limit is not None:
             sizes = {number: len(one.form(session.permission, self._limits)) for number, one in change.filings.items()}
@@ -296,12 +306,12 @@ class ContextSwitching:
                 raise FilterError(reason, limit=limit)
 
     def _normalise(self, session: Session, number: int, filing: Filing) -> Iterator[int]:
-        """Work out a filing's normal form, within the user's budget for filters. Raises FilterError."""
+        """Compute a filter's normal form, subject to the user's CPU budget for filters. Raises FilterError."""
         connection = None if session.connection is None else self._table.connections[session.connection]
         text, parsing = session.spelling(number), self._filter_parsing
         while connection is not None and self._filter_work.must_wait(connection, text):
             yield WAIT
-        cost = TURN_US  # for finding out that the filter is costly
+        cost = TURN_US  # the cost of the trial that found the filter expensive
         while not parsing.is_ready(filing.job(session.permission, self._limits), text):
             yield cost
             cost = WAIT
@@ -333,16 +343,17 @@ class ContextSwitching:
         filters.switch(change.exact, change.filed, self._clock.time_us)
         if change.filings:
             filters.distrust(change.filings, self._clock.time_us + CLOCKS_US)
-        session.context.clear()  # in place: the session's folds read this dict
+        session.context.clear()  # update in place, because the session's rules hold a reference to this dict
         session.context.update(change.context)
         self._folds.context_changed(session)
         session.queue.save()
 
     def _give_valid(self, session: Session, filters: ContextFilters, number: int) -> None:
-        """Begin to look for what is valid for a subscription; called just before the new values are put in force."""
+        """Start fetching retained publications for a subscription. Called just before the new values take effect."""
         subscriptions, filter = session.subscriptions, filters.by_number[number]
         if number in session.queue.aside:
-            filters.unserved.add(number)  # nobody reads it, so what it is given would use up the others' credit
+            # the client is not reading this subscription, so deliveries would use up the others' credit
+            filters.unserved.add(number)
             return
         filter.served = None if number in filters.unserved else filters.exact(number)
         filters.unserved.discard(number)
@@ -354,11 +365,12 @@ class ContextSwitching:
             session.durable.serve(number, initial)
         else:
             subscriptions.serving[number] = subscriptions.initials[number] = initial
-            self._out.write(session, frame_of(number, [], last=False))  # before Done, so that `caught_up` waits
+            # send before Done, so that the SDK's `caught_up` waits
+            self._out.write(session, frame_of(number, [], last=False))
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
-        """Leave the matchers one filing of each subscription. keep: 0 for the old one, 1 for the new one."""
+        """After a barrier, reindex each subscription with one version of its filter: `keep` is 0 for old, 1 for new."""
         barrier = self._barrier.next
         while not self._barrier.has_passed(barrier):
             yield WAIT
@@ -371,13 +383,13 @@ class ContextSwitching:
                 yield self._file(session, number, filter)
 
     def _file(self, session: Session, number: int, filter: ContextFilter) -> int:
-        """Send a subscription's filings to the matchers, unless they have them; return the cost."""
+        """Send a subscription's filter to the matchers if it has changed. Return the CPU time in microseconds."""
         form = filter.filed_form(session.permission, self._limits)
         self._changes.renew(session, number, form)
         return FILE_US + len(form) // 100
 
     def _unconfirmed(self, filters: ContextFilters) -> deque[int]:
-        """Return `filters.changes`, from the first one on that the matchers have not confirmed."""
+        """Drop the confirmed changes from the front of `filters.changes`, and return the rest."""
         while filters.changes and filters.changes[0] not in self._changes.underway:
             filters.changes.popleft()
         return filters.changes
@@ -395,12 +407,12 @@ class ContextSwitching:
 
 
 def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:
-    """Return the tree of the new filter if the subscription uses `$names` or used them before; otherwise None."""
+    """Return the new filter's tree if the subscription uses `$names` or used them before; otherwise None."""
     return parsed.template if not parsed.normal_form or session.context_filter(number) is not None else None
 
 
 def _filters_of(session: Session) -> ContextFilters:
-    """Return the session's filters with names; a session gets that object when it first needs it."""
+    """Return the session's ContextFilters, creating them on first use."""
     if session.context_filters is None:
         valid = set() if session.durable is None else session.durable.context_valid
         session.context_filters = ContextFilters(session.context, valid)
