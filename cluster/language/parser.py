@@ -153,7 +153,7 @@ class Parser(Generic[Node]):
         kind, _, position = self.tokens[self.at]
         if kind == "is":
             self.at += 1
-            return self.accept("not"), tree.kind_test(attribute, self._type_name())
+            return self.accept("not"), tree.KindTest(attribute, self._type_name())
         negated = kind == "not"
         if negated:
             self.at += 1
@@ -168,6 +168,8 @@ class Parser(Generic[Node]):
                 position = self.tokens[self.at][2]
             first = self._argument()
             if kind != "between":
+                if kind != "like" and type(first) is str:  # the lexer has validated the name and the string
+                    return negated, tree.StringMatch(attribute, kind, first)
                 return negated, predicate_of(tree.StringMatch, attribute, kind, first)
             self.expect("and")
             return negated, predicate_of(tree.Range, attribute, first, self._argument())
@@ -214,7 +216,7 @@ class Parser(Generic[Node]):
         attribute = self.name()
         if opened:
             self.expect(")")
-        return tree.kind_test(attribute, kind)
+        return tree.KindTest(attribute, kind)
 
     def _geo_arguments(self, function: str, numbers: int) -> list[Any]:
         """Parse `(latitude, longitude, ...)`: two attribute names followed by `numbers` numbers."""
