@@ -286,7 +286,7 @@ class Session:
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
     stalled_ms: int | None = None
     drops_reported_ms: int | None = None
-    folds: dict[int, FoldedSubscription] = field(default_factory=dict)
+    folds: dict[int, FoldedSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     knows_shared_rules: bool = False

@@ -173,7 +173,7 @@ class FoldMoves:
             restarted = partial(self._give_valid, wanted=folded.awaits_valid)
             self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
 
-    def _give_valid(self, folded: FoldedSubscription, *, wanted: bool) -> None:
+    def _give_valid(self, folded: FoldedSubscription[Session], *, wanted: bool) -> None:
         """Give a rule that begins anew what is valid, if its client has asked for that."""
         subscriptions, number = folded.session.subscriptions, folded.number
         held = subscriptions.held.get(number)

@@ -56,7 +56,7 @@ class FoldResumption:
                 else:
                     self._folds.schedule(folded)
 
-    def open_held(self, session: Session) -> list[FoldedSubscription]:
+    def open_held(self, session: Session) -> list[FoldedSubscription[Session]]:
         """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""
         durable = session.as_durable
         for number, held in durable.subscriptions.items():
@@ -85,10 +85,10 @@ class FoldResumption:
 
     def resume(
         self,
-        folded: FoldedSubscription,
+        folded: FoldedSubscription[Session],
         state: MovedFold | None,
         marks: Sequences,
-        restarted: Callable[[FoldedSubscription], None] = lambda _: None,
+        restarted: Callable[[FoldedSubscription[Session]], None] = lambda _: None,
     ) -> None:
         """Load a subscription's rule state, then process the buffered readings that the state does not include.
 
@@ -111,7 +111,7 @@ class FoldResumption:
         self._folds.take_all(folded, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)])
 
 
-def _load(folded: FoldedSubscription, state: MovedFold) -> bool:
+def _load(folded: FoldedSubscription[Session], state: MovedFold) -> bool:
     """Load migrated state into a subscription. Return False if it is corrupt or belongs to a different rule."""
     folded.resume(state.status)
     for arrival in state.backlog:

@@ -15,6 +15,7 @@ from itertools import islice
 import msgspec
 
 from cluster.connection_point.journal import Journal, RemoveFold, SaveFold, SaveListening, Write
+from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, FoldStatus
 from cluster.folding.records import FoldRecord, FoldRecorder
 from cluster.folding.rows import Arrival
@@ -40,17 +41,17 @@ class FoldStore:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._changed: dict[FoldedSubscription, None] = {}
+        self._changed: dict[FoldedSubscription[Session], None] = {}
         self.count = 0
         self._listening_us = self._saved_us = 0
 
-    def changed(self, folded: FoldedSubscription) -> None:
+    def changed(self, folded: FoldedSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
         if folded.session.durable is not None and folded not in self._changed:
             self._changed[folded] = None
             self._journal.changed(self)
 
-    def erase(self, folded: FoldedSubscription) -> None:
+    def erase(self, folded: FoldedSubscription[Session]) -> None:
         """Delete a subscription's stored rule state. Its next change writes the whole state again."""
         if folded.session.durable is not None:
             self._changed.pop(folded, None)
@@ -63,7 +64,7 @@ class FoldStore:
         if self.count and now_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
 
-    def read(self, folded: FoldedSubscription, records: list[FoldRecord]) -> None:
+    def read(self, folded: FoldedSubscription[Session], records: list[FoldRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
         own: list[FoldRecord] = []
         backlog = folded.backlog
@@ -93,7 +94,7 @@ class FoldStore:
         """Do nothing after the write: the sessions' queues release results once they are durable."""
 
 
-def _changes(folded: FoldedSubscription) -> SaveFold:
+def _changes(folded: FoldedSubscription[Session]) -> SaveFold:
     """Return the write that saves a subscription's changes since it was last persisted."""
     if folded.recorder is None and folded.fold is not None:
         folded.recorder = FoldRecorder(folded.fold)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from cluster.connection_point.records import Session
 from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.valid.initial import Initial
 from cluster.folding.fold import Fold
 from cluster.folding.keys import Key
 from cluster.folding.query import Query
@@ -82,11 +82,27 @@ class MovedFold(msgspec.Struct, array_like=True):
     backlog: list[Arrival]
 
 
+class _Subscriptions(Protocol):
+    serving: dict[int, Initial]
+
+
+class _Session(Protocol):
+    """The part of `records.Session` that this module uses. Importing that class would create an import cycle."""
+
+    key: int
+
+    @property
+    def subscriptions(self) -> _Subscriptions: ...
+
+
+SessionT = TypeVar("SessionT", bound=_Session)
+
+
 @dataclass(slots=True, eq=False)
-class FoldedSubscription:
+class FoldedSubscription(Generic[SessionT]):
     """A subscription that has a rule, with its rule state."""
 
-    session: Session
+    session: SessionT
     number: int
     filter: str
     """The part of the subscription's text before `then`."""

@@ -92,7 +92,7 @@ class Folds:
         self._clock_us = 0
         self._stands_until_us = 0
         """The wall-clock time until which the rules' clock is stopped."""
-        self._due: list[tuple[int, int, FoldedSubscription]] = []
+        self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
         self._taken: Taken = deque(maxlen=REMEMBERED)
         self._pushed = 0
@@ -131,7 +131,7 @@ class Folds:
             elif again or former is not None:
                 self._tell_restarted(folded)
 
-    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription:
+    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription[Session]:
         """Register a subscription with empty rule state. If `query` is None, no rule runs."""
         if session.connection is not None:
             if self.away_since_us:
@@ -154,7 +154,7 @@ class Folds:
         self.schedule(folded)
         return folded
 
-    def restart(self, former: FoldedSubscription) -> FoldedSubscription:
+    def restart(self, former: FoldedSubscription[Session]) -> FoldedSubscription[Session]:
         """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
         session = former.session
         waiting = former.backlog.take()
@@ -168,7 +168,7 @@ class Folds:
         self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
         return folded
 
-    def _tell_restarted(self, folded: FoldedSubscription) -> None:
+    def _tell_restarted(self, folded: FoldedSubscription[Session]) -> None:
         assert folded.fold is not None, "it has just begun"
         folded.fold.emitted = 1
         self._counters["fold_restarts"] += 1
@@ -293,16 +293,18 @@ class Folds:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
 
-    def take_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> None:
+    def take_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
         told = self._fold_all(folded, arrivals)
         if told:
             self._push(folded.session, folded.number, told)
 
-    def _fold_all(self, folded: FoldedSubscription, arrivals: list[Arrival]) -> list[RuleResult]:
+    def _fold_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> list[RuleResult]:
         return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
 
-    def _fold(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[RuleResult]:
+    def _fold(
+        self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
+    ) -> list[RuleResult]:
         """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
         rules = folded.session.rules
         if folded.fold is None or rules.are_stopped:
@@ -323,7 +325,9 @@ class Folds:
             return self._fold_all(folded, backlog.take())
         return []
 
-    def _take(self, folded: FoldedSubscription, arrival: Arrival, attributes: dict[str, Any]) -> list[RuleResult]:
+    def _take(
+        self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
+    ) -> list[RuleResult]:
         fold = folded.fold
         if fold is None:
             return []
@@ -384,7 +388,7 @@ class Folds:
                     folded.recorder.drop_steps()
                     self.store.changed(folded)
 
-    def schedule(self, folded: FoldedSubscription) -> None:
+    def schedule(self, folded: FoldedSubscription[Session]) -> None:
         """Schedule the subscription's next timer for `tick`."""
         if folded.fold is None:
             return
