@@ -20,7 +20,7 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
     """
     circle = _cycle(definition, known)
     if circle:
-        raise RefusedError(f"conditions cannot take each other's results: {' of '.join(circle)}", code="circle")
+        raise RefusedError(f"conditions cannot depend on each other in a cycle: {' of '.join(circle)}", code="circle")
     for name in definition.of:
         if name not in known:
             raise RefusedError(f"'of' names {name!r}, and there is no such condition", code="unknown")

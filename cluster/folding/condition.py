@@ -124,9 +124,9 @@ class ConditionRule(Rule):
         since, due = seconds_text(now_us - row.since_us), seconds_text(row.state_us - now_us)
         return {
             OFF: "its condition does not hold",
-            PENDING: f"its condition has held for {since}, which is told in {due} if it lasts",
-            ON: f"its condition has held for {since}, which was told",
-            ENDING: f"its condition ended {since} ago, which is told in {due} if it stays so",
+            PENDING: f"its condition has held for {since}, and will be reported in {due} if it lasts",
+            ON: f"its condition has held for {since}, and was reported",
+            ENDING: f"its condition ended {since} ago, and will be reported in {due} unless it resumes",
         }[row.state]
 
     def size(self, row: ConditionRow) -> int:

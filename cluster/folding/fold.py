@@ -207,7 +207,7 @@ class Fold:
     def describe(self, key: Key | None, now_us: int) -> str:
         """Describe a key's state for a user who asks why there was no result. `key` is a value of `last_key`."""
         if key is None:
-            return "it waits for its turn, or lacks what 'per' or 'at' names"
+            return "it is buffered for ordering, or lacks an attribute of 'per' or 'at'"
         row = self.rows.get(key)
         if row is None:
             row = self._rule.new(now_us)

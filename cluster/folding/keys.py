@@ -161,7 +161,7 @@ def _part(parser: ExpressionParser) -> KeyPart:
         return PublisherKey()
     if name != "cell":
         raise FilterError(
-            f"per knows attributes, cell(lat, lon, metres), publisher() and all, not {name!r}()", position=position
+            f"per takes attributes, cell(lat, lon, metres), publisher() and all, not {name!r}()", position=position
         )
     latitude = parser.name()
     parser.expect(",")

@@ -139,26 +139,26 @@ def checked(query: Query) -> Query:
     if rule == "only" and query.per is None and expression.is_stateful(query.only):
         raise FilterError(_missing("only' with last, told or an aggregate", "per"))
     if query.by is not None and expression.is_stateful(query.by):
-        raise FilterError("'by' ranks a reading by itself: last, told, how_many and aggregates can't stand there")
+        raise FilterError("'by' ranks a reading by itself, so it cannot use last, told, how_many or aggregates")
     if query.expect is not None:
         _check_expected(query)
     if query.show is not None:
         _check_shown(query)
     if query.late is not None and query.at is None:
-        raise FilterError("'late' says how late a reading may be by its own time, so it needs 'at'")
+        raise FilterError("'late' is the allowed lateness in event time, so it needs 'at'")
     return query
 
 
 def _missing(rule: str, option: str) -> str:
     if option == "per":
-        return f"'{rule}' needs 'per': what has a state of its own (per station), or 'per all' for a single one"
+        return f"'{rule}' needs 'per': a grouping key (per station), or 'per all' for a single state"
     return f"{rule!r} needs {option!r}"
 
 
 def _check_expected(query: Query) -> None:
     parts = () if query.per is None else query.per.parts
     if query.silent is None:
-        raise FilterError("'expect' names who is missed when silent, so it needs 'silent'")
+        raise FilterError("'expect' lists the keys to watch for silence, so it needs 'silent'")
     if isinstance(query.expect, ExpectedBox):
         if len(parts) != 1 or not isinstance(parts[0], GridCell):
             raise FilterError("'expect box(...)' needs 'per cell(...)'")

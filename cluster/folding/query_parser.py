@@ -75,7 +75,7 @@ def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) ->
         fields["by"] = parser.value()
         fields["descending"] = parser.accept_word("desc")
         if not fields["descending"] and not parser.accept_word("asc"):
-            raise parser.error("say which come first: 'desc' for the highest, 'asc' for the lowest", found=True)
+            raise parser.error("expected a sort order: 'desc' for the highest, 'asc' for the lowest", found=True)
     elif name == "per":
         fields["per"] = parse_per(parser)
     elif name == "expect":

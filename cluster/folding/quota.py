@@ -49,7 +49,7 @@ class QuotaRule(Rule):
     def describe(self, row: QuotaRow, now_us: int) -> str:
         """Describe how much of the quota is used, and when it resets."""
         return (
-            f"{row.given} of {self._at_most} were given; the next period begins in {seconds_text(row.due_us - now_us)}"
+            f"{row.given} of {self._at_most} delivered; the next period begins in {seconds_text(row.due_us - now_us)}"
         )
 
     def size(self, row: QuotaRow) -> int:

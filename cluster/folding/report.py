@@ -136,7 +136,7 @@ class RunningReportRule(Rule):
 
     def describe(self, row: RunningReportRow, now_us: int) -> str:
         """Explain that every reading triggers a report."""
-        return "each reading is told with what there is so far"
+        return "each reading triggers a report of the aggregates so far"
 
     def size(self, row: RunningReportRow) -> int:
         """Estimate the memory used by the key's state, in bytes."""

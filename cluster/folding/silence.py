@@ -65,7 +65,7 @@ class SilenceRule(Rule):
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
         """Describe how long ago the key's latest reading arrived."""
-        return f"something came {seconds_text(now_us - row.heard_us)} ago"
+        return f"the last reading arrived {seconds_text(now_us - row.heard_us)} ago"
 
     def size(self, row: SilenceRow) -> int:
         """Estimate the memory used by the key's state, in bytes."""

@@ -263,7 +263,7 @@ def _place_finding(node: WithinBox | NearPoint, attributes: Mapping[str, object]
     longitude: Any = attributes[node.longitude]
     place = f"({literal_text(latitude)}, {literal_text(longitude)})"
     if not geo.is_place(latitude, longitude):
-        return Finding("no_place", f"{place} is no latitude and longitude")
+        return Finding("no_place", f"{place} is not a valid latitude and longitude")
     holds = evaluate(node, attributes) is True
     if isinstance(node, WithinBox):
         return Finding("inside" if holds else "outside", f"{place} is {'inside' if holds else 'outside'}")

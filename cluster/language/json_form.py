@@ -152,5 +152,5 @@ def _fields(found: Mapping[str, object], path: str, *keys: str) -> list[object]:
             raise FilterError(f"{path}: {found['op']} needs {key!r}")
     for key in found:
         if key != "op" and key not in keys:
-            raise FilterError(f"{path}: {found['op']} knows no {key!r}")
+            raise FilterError(f"{path}: {found['op']} takes no {key!r}")
     return [found[key] for key in keys]

@@ -58,7 +58,7 @@ _HINTS = {
     "!": "write not, or != for unequal",
     "~": "write not",
     "$": "a name follows it at once, as in $limit",
-    "{": "the JSON spelling is given as an object, not as text",
+    "{": "pass the JSON form as an object, not as text",
 }
 _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
 
@@ -171,7 +171,7 @@ def _complaint(text: str, position: int) -> str:
     if character in _UNTERMINATED:
         return f"{_UNTERMINATED[character]} that doesn't end (opened by {character})"
     if _NUMBER_START.match(text, position):
-        return "not a number: digits stand before and behind the point, no leading zeros, no plus, nothing attached"
+        return "not a number: use digits before and after the point, no leading zeros, no plus, nothing attached"
     if character in "+-":
         return f"unexpected {character!r} (a value is a literal; NaN and infinities are refused)"
     hint = _HINTS.get(character)

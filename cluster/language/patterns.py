@@ -39,7 +39,7 @@ def split_like(pattern: str) -> list[_Piece]:
             _, escaped = next(characters, (0, ""))
             if escaped == "" or escaped not in "%_\\":
                 raise FilterError(
-                    "a backslash in a like pattern may only stand before % _ or another backslash "
+                    "a backslash in a like pattern may only precede % _ or another backslash "
                     f"(character {index} of the pattern)"
                 )
             piece.append(escaped)

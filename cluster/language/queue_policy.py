@@ -87,7 +87,7 @@ def policy_of(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Policy:
             raise PolicyError(f"policy {name}: {value}", position=position, limit=int(limit) or None)
         if wanted == "attribute":
             if kind not in ("name", "quoted"):
-                hint = f" (a keyword stands in backticks: `{kind}`)" if kind in KEYWORDS else ""
+                hint = f" (put a keyword in backticks: `{kind}`)" if kind in KEYWORDS else ""
                 raise PolicyError(f"policy {name}: expected an attribute's name{hint}", position=position)
             found = str(value)
         elif kind != wanted:

@@ -50,7 +50,9 @@ def _guess(path: Path) -> str:
         return "csv"
     if name == STDIN or name.endswith((".txt", ".dat", ".json")):
         return "jsonl" if _begins_with(path).lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n")[:1] in (b"{", b"[") else "csv"
-    raise ReadingsError(f"{path}: its name does not tell its format; say which: --format {'|'.join(FORMATS)}")
+    raise ReadingsError(
+        f"{path}: cannot detect the format from the file name; specify it: --format {'|'.join(FORMATS)}"
+    )
 
 
 def _begins_with(path: Path) -> bytes:

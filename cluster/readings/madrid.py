@@ -208,7 +208,7 @@ class MadridYear:
                 report.trouble(name, number, str(error), unused_row=True)
                 continue
             if (station, magnitude, day) in seen:
-                reason = f"station {station}, magnitude {magnitude}, {day} was given before"
+                reason = f"station {station}, magnitude {magnitude}, {day} is a duplicate"
                 report.trouble(name, number, reason, unused_row=True)
                 continue
             seen.add((station, magnitude, day))
@@ -252,7 +252,7 @@ def _series(
                 values.append(value)
                 valid += 1
                 continue
-            report.trouble(file.path.name, number, f"H{hour:02} is flagged V but is no number: {text!r}")
+            report.trouble(file.path.name, number, f"H{hour:02} is flagged V but is not a number: {text!r}")
             troubled = True
         elif flag != "N":
             report.trouble(file.path.name, number, f"V{hour:02} is neither V nor N: {flag!r}")
@@ -395,7 +395,7 @@ def read_stations(path: Path, report: ReadingsReport) -> dict[int, Station]:
             report.trouble(path.name, rows.line_num, f"not a station: {error}")
             continue
         if station.number in stations:
-            report.trouble(path.name, rows.line_num, f"station {station.number} was given before")
+            report.trouble(path.name, rows.line_num, f"station {station.number} is a duplicate")
             continue
         stations[station.number] = station
     if not stations:

@@ -120,7 +120,7 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
     text, separator, skipped = _separator(text, options, source)
     first = next(read_rows(blocks_of(text), separator), None)
     if first is not None and first.trouble and not first.rows:
-        raise ReadingsError(f"{source}: its first row is no CSV: {first.trouble}")
+        raise ReadingsError(f"{source}: its first row is not valid CSV: {first.trouble}")
     head = _rows(text, separator, HEAD_ROWS, skipped)
     if not head:
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
@@ -324,8 +324,7 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
             continue
         if name in places:
             raise ReadingsError(
-                f"{source}: two columns are called {name!r}, {places[name] + 1} and {index + 1}; "
-                "which of them is meant cannot be told: rename one"
+                f"{source}: two columns are called {name!r}, {places[name] + 1} and {index + 1}; rename one of them"
             )
         if not is_unicode(name):
             raise ReadingsError(f"{source}: the first row is not UTF-8")
@@ -452,6 +451,6 @@ def _decimal(
     below, above = cell.replace(mark, "."), cell.replace(mark, "")
     raise ReadingsError(
         f"{source}:{line}: {name} is {cell!r}, which may be {below} or {above}, and nothing else in the file decides. "
-        f"Say what stands before decimals: --decimal {mark} for {below}, --decimal {'.' if mark == ',' else ','} "
+        f"Specify the decimal mark: --decimal {mark} for {below}, --decimal {'.' if mark == ',' else ','} "
         f"for {above}"
     )

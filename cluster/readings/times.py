@@ -162,10 +162,14 @@ def scan_times(publications: Iterable[Publication], attribute: str, order: Order
 def _no_times(times: Times, others: dict[str, Value]) -> str:
     """Return the error message for a source without timestamps, suggesting attributes that look like one."""
     attribute = times.attribute
-    why = f"no reading has {attribute}" if not times.unread else f"{attribute} is no time, as {times.example!r}"
+    why = (
+        f"no reading has {attribute}"
+        if not times.unread
+        else f"{attribute} is not a timestamp, for example {times.example!r}"
+    )
     near = [name for name, value in others.items() if _looks_like_time(value)]
     hint = f"; it may be in {' or '.join(near[:3])}: --time-attribute {shlex.quote(near[0])}" if near else ""
-    return f"{why}, so that --speed has nothing to go by{hint}"
+    return f"{why}, so --speed has no times to follow{hint}"
 
 
 def _looks_like_time(value: Value) -> bool:

@@ -75,7 +75,7 @@ def test_a_table_that_is_damaged_or_no_table(tmp_path: Path) -> None:
         CsvFile(path)
     path = tmp_path / "x.csv"
     path.write_text('"' + "x" * 200_000 + '",b\n1,2\n')
-    with pytest.raises(ReadingsError, match="its first row is no CSV"):
+    with pytest.raises(ReadingsError, match="its first row is not valid CSV"):
         CsvFile(path)
 
 

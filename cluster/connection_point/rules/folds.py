@@ -103,10 +103,10 @@ class Folds:
     def check(self, session: Session, number: int) -> None:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
-            raise FilterError("this client is too old for what stands behind 'then'")
+            raise FilterError("this client is too old for rules ('then ...')")
         budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
         if number not in session.folds and not budget.has_room:
-            raise FilterError("what rules remember takes all the room there is for it", limit=self._client_bytes)
+            raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
 
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
@@ -188,7 +188,7 @@ class Folds:
             self._out.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
         if not session.is_within_limit:
-            reason = "the client's queue is full: read what was told before"
+            reason = "the client's queue is full: read the earlier results first"
             self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
         self.store.changed(folded)

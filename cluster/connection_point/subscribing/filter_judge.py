@@ -47,13 +47,15 @@ class FilterJudge:
     def judge(self, session: Session, frame: frames.Judge) -> int:
         """Handle a Judge request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
         if not session.permission.unrestricted_receive:
-            reason = "what is published is told to those alone who may receive everything"
+            reason = "only users who may receive everything can check a filter against recent publications"
             self._out.write(session, frames.Refused(frame.request, "permission", reason, None, None))
             return JUDGE_US
         held = session.subscriptions.held.get(frame.number)
         form = None if held is None else held.normal_form
         if form is None or len(self._waiting) >= WAITING_MAX:
-            reason = f"subscription {frame.number} is not open" if form is None else "too many questions are open"
+            reason = (
+                f"subscription {frame.number} is not open" if form is None else "too many filter checks are pending"
+            )
             code = "closed" if form is None else "too_many"
             self._out.write(session, frames.Refused(frame.request, code, reason, None, None))
             return JUDGE_US

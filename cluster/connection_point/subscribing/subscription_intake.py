@@ -203,7 +203,9 @@ class SubscriptionIntake:
         with_names = self._contexts.read(session, frame.number, parsed)
         normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
         if session.durable is not None and queue_policy not in DURABLE_POLICIES:
-            raise PolicyError(f"policy {frame.policy[:32]!r}, a durable session knows {', '.join(DURABLE_POLICIES)}")
+            raise PolicyError(
+                f"policy {frame.policy[:32]!r}, a durable session supports only {', '.join(DURABLE_POLICIES)}"
+            )
         return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy)
 
     def _open(self, session: Session, frame: frames.Subscribe, accepted: _AcceptedSubscription) -> None:
@@ -216,7 +218,7 @@ class SubscriptionIntake:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
             if rule is not None and session.folds[frame.number].awaits_state:
                 valid = False  # the migrating rule state already includes the retained publications
-        assert session.connection is not None, "nobody asks"
+        assert session.connection is not None, "a request needs a connection"
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
         subscriptions.live = columns.mask_with(subscriptions.live, frame.number)
@@ -263,7 +265,7 @@ class SubscriptionIntake:
         else:
             session.subscriptions.closing[number] = change.change
         asked = self._changes.underway[change.change]
-        assert session.connection is not None, "nobody asks"
+        assert session.connection is not None, "a request needs a connection"
         asked.asked_us = self._table.connections[session.connection].now_us
         if session.durable is not None:
             asked.connection, asked.portion = session.connection, self._journal.present
@@ -328,5 +330,5 @@ def _check_initial(session: Session, frame: frames.Subscribe) -> None:
     if frame.initial not in (INITIAL_NONE, INITIAL_VALID):
         raise RefusedError(f"initial {frame.initial[:32]!r}, known are {INITIAL_NONE}, {INITIAL_VALID}", code="initial")
     if frame.initial == INITIAL_VALID and frame.number in session.subscriptions.held and session.durable is None:
-        reason = f"subscription {frame.number} is open, a new one alone has initial {INITIAL_VALID}"
+        reason = f"subscription {frame.number} is already open; only a new one can have initial {INITIAL_VALID}"
         raise RefusedError(reason, code="initial")

@@ -38,7 +38,7 @@ EXAMPLES: list[tuple[str, dict[str, Any], str, str, float | None]] = [
     ("a is number", {"a": 5}, "is_kind", "a is the number 5", None),
     ("within(la, lo, 40, -4, 41, -3)", {"la": 42, "lo": -3.5}, "outside", "(42, -3.5) is outside", None),
     ("within(la, lo, 40, -4, 41, -3)", {"la": 40, "lo": -3.5}, "inside", "(40, -3.5) is inside", None),
-    ("within(la, lo, 40, -4, 41, -3)", {"la": 91, "lo": -3.5}, "no_place", "no latitude and longitude", None),
+    ("within(la, lo, 40, -4, 41, -3)", {"la": 91, "lo": -3.5}, "no_place", "not a valid latitude and longitude", None),
     ("near(la, lo, 40, -3, 100)", {"la": 40, "lo": -3}, "near", "(40, -3) is 0 m away", None),
     ("near(la, lo, 40, -3, 100)", {"la": 40}, "absent", "lo is absent", None),
     ("`a b` > 1", {}, "absent", "`a b` is absent", None),

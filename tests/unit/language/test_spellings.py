@@ -178,7 +178,7 @@ def test_json_spelling() -> None:
         ({"op": []}, "'op' must name an operator"),
         ({"op": "xor", "of": []}, "unknown op 'xor'"),
         ({"op": ">", "attribute": "a"}, "> needs 'value'"),
-        ({"op": ">", "attribute": "a", "value": 1, "vaule": 2}, "> knows no 'vaule'"),
+        ({"op": ">", "attribute": "a", "value": 1, "vaule": 2}, "> takes no 'vaule'"),
         ({"op": ">", "attribute": "a", "value": None}, "is null"),
         ({"op": ">", "attribute": 5, "value": 1}, "must be a string"),
         ({"op": ">", "attribute": "a", "value": [1]}, "not list"),
@@ -188,7 +188,7 @@ def test_json_spelling() -> None:
         ({"op": "and", "of": [{"op": "exists", "attribute": "a"}]}, "at least two"),
         ({"op": "not", "of": [1]}, r"\$\.of: expected an object"),
         ({"op": "not"}, "not needs 'of'"),
-        ({"op": "not", "of": {}, "x": 1}, "not knows no 'x'"),
+        ({"op": "not", "of": {}, "x": 1}, "not takes no 'x'"),
         (
             {"op": "or", "of": [{"op": "exists", "attribute": "a"}, {"op": "<", "attribute": "a", "value": True}]},
             r"\$\.of\[1\]: true and false have no order",

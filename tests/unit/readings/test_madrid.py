@@ -132,12 +132,12 @@ def test_every_row_that_cannot_be_used_is_reported(folder: Path) -> None:
         (3, "station 99 is not in the list of stations"),
         (4, "magnitude 77 is not known"),
         (5, "no such day: 2017-02-30"),
-        (6, "station 4, magnitude 8, 2017-01-01 was given before"),
+        (6, "station 4, magnitude 8, 2017-01-01 is a duplicate"),
         (7, "6 fields where the header has 56"),
         (8, "not whole numbers: '4, 8, year, 01, 02' (ESTACION, MAGNITUD, ANO, MES, DIA)"),
-        (10, "H01 is flagged V but is no number: ''"),
-        (10, "H02 is flagged V but is no number: 'nan'"),
-        (10, "H03 is flagged V but is no number: '1_0'"),
+        (10, "H01 is flagged V but is not a number: ''"),
+        (10, "H02 is flagged V but is not a number: 'nan'"),
+        (10, "H03 is flagged V but is not a number: '1_0'"),
         (10, "V04 is neither V nor N: 'T'"),
     ]
     assert (readings.report.rows, readings.report.unused_rows, readings.report.trouble_count) == (8, 6, 10)

@@ -64,7 +64,7 @@ def test_a_look_at_times() -> None:
     assert scan_times([], "time").count == 0
     with pytest.raises(ReadingsError, match=r"no reading has time.*it may be in observed: --time-attribute observed"):
         scan_times([{"n": 5, "ok": True, "observed": "2026-03-01T01:00Z"}], "time")
-    with pytest.raises(ReadingsError, match="time is no time, as 'noon', so that"):
+    with pytest.raises(ReadingsError, match="time is not a timestamp, for example 'noon', so"):
         scan_times([{"time": "noon"}], "time")
 
 

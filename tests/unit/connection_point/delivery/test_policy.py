@@ -49,7 +49,7 @@ def test_spaces_and_the_spelling() -> None:
         ("latest_per_key", "policy latest_per_key needs its attribute: latest_per_key(attribute)", 14),
         ("latest_per_key()", "policy latest_per_key: expected an attribute's name", 15),
         ("latest_per_key(", "policy latest_per_key: expected an attribute's name", 15),
-        ("latest_per_key(in)", "a keyword stands in backticks: `in`", 15),
+        ("latest_per_key(in)", "put a keyword in backticks: `in`", 15),
         ("latest_per_key('a')", "policy latest_per_key: expected an attribute's name", 15),
         ("latest_per_key(``)", "policy latest_per_key: an attribute's name must not be empty", 15),
         ("latest_per_key(a", "policy latest_per_key: expected ')' after its attribute", 16),

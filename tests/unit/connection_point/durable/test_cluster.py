@@ -298,7 +298,9 @@ async def test_what_cannot_be_asked_for() -> None:
         async with durable(local) as client:
             with pytest.raises(ConnectionLostError, match="1 durable sessions live here"):
                 await durable(local, "other")
-            with pytest.raises(RefusedError, match="policy 'drop_newest', a durable session knows block, drop_oldest"):
+            with pytest.raises(
+                RefusedError, match="policy 'drop_newest', a durable session supports only block, drop_oldest"
+            ):
                 await client.subscribe("n > 0", policy="drop_newest")
             await client.close(end_session=True)
         async with durable(local, "other") as client, local.connect("p") as plain:

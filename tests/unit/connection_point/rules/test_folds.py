@@ -289,7 +289,7 @@ async def test_why_nothing_was_told() -> None:
         assert document["matches"] is True
         assert document["delivery"]["code"] == "folded"
         assert "when temp > 8 lasting 1h per truck" in document["delivery"]["detail"]
-        assert "is told in" in document["delivery"]["detail"]
+        assert "will be reported in" in document["delivery"]["detail"]
         assert document["subscriber"]["subscription"]["rule"] == "when temp > 8 lasting 1h per truck"
 
 
