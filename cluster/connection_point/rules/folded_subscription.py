@@ -34,9 +34,9 @@ class Backlog:
         """For each publisher, the sequence number of the last reading evicted because the buffer was full."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the backlogs are within both the per-client and the connection point's byte budget."""
-        return self._budget.has_room
+        return self._budget.has_capacity
 
     def add(self, arrival: Arrival) -> None:
         """Append a reading, and charge its size to the budget."""
@@ -45,7 +45,7 @@ class Backlog:
 
     def trim(self) -> None:
         """Evict the oldest readings until the backlog is within its budget."""
-        while self.readings and not self.has_room:
+        while self.readings and not self.has_capacity:
             oldest = self._pop()
             self.dropped[oldest.publisher, oldest.instance] = oldest.sequence
 

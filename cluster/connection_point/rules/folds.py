@@ -105,7 +105,7 @@ class Folds:
         if not session.knows_folds:
             raise FilterError("this client is too old for rules ('then ...')")
         budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
-        if number not in session.folds and not budget.has_room:
+        if number not in session.folds and not budget.has_capacity:
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
 
     def open(
@@ -318,7 +318,7 @@ class Folds:
         backlog.add(arrival)
         if folded.awaits_state:
             backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
-        elif len(backlog.readings) >= self._limits.parts or not backlog.has_room:
+        elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:
             # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
             # of dropping readings.
             folded.awaits_valid = False
