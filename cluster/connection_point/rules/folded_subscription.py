@@ -89,7 +89,8 @@ class _Subscriptions(Protocol):
 class _Session(Protocol):
     """The part of `records.Session` that this module uses. Importing that class would create an import cycle."""
 
-    key: int
+    @property
+    def key(self) -> int: ...
 
     @property
     def subscriptions(self) -> _Subscriptions: ...
