@@ -113,7 +113,7 @@ class PeerMessages:
                 if since >= view_changes.recovered:
                     parts.subscription_intake.changed(numbers)
             case SeenLately():
-                parts.filter_judge.told(message)
+                parts.filter_judge.receive_statistics(message)
             case Relay(sender, _, content):
                 self._relayed(sender, content)
             case HomeFound(_, -1):
@@ -153,7 +153,7 @@ class PeerMessages:
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()
-                parts.receive_permissions.take_up_restored()
+                parts.receive_permissions.apply_to_restored()
                 parts.validity.stay()
                 self._out.append(ServeClients())
             case SessionTaken(client, same_instance):

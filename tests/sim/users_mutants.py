@@ -32,14 +32,14 @@ def arrivals_not_guarded(replace: Replace) -> None:
 
 @mutant("the guard goes when the matchers have answered, whatever is still on its way", seeds=40, scenario="users")
 def guard_ends_too_early(replace: Replace) -> None:
-    original = ReceivePermissions._see_renewed
+    original = ReceivePermissions._check_renewed
 
     def see_renewed(self: ReceivePermissions, session: Session, guard: Guard | None) -> None:
         original(self, session, guard)
         if guard is not None and guard.until_us < 1 << 62:
             guard.until_us = 0
 
-    replace(ReceivePermissions, "_see_renewed", see_renewed)
+    replace(ReceivePermissions, "_check_renewed", see_renewed)
 
 
 @mutant("notifications are counted as sent before the guard takes some away", seeds=0, scenario="users")
@@ -57,14 +57,14 @@ def guard_after_numbering(replace: Replace) -> None:
 
 @mutant("normal forms that come from disk are trusted", seeds=40, scenario="users_moves_crash")
 def forms_from_disk_trusted(replace: Replace) -> None:
-    original = ReceivePermissions.take_up
+    original = ReceivePermissions.apply_to_offline
 
-    def take_up(self: ReceivePermissions, session: Session) -> None:
+    def apply_to_offline(self: ReceivePermissions, session: Session) -> None:
         if session.subscriptions.permission is None:
             session.subscriptions.permission = self._gate.permission(session.client_id)
         original(self, session)
 
-    replace(ReceivePermissions, "take_up", take_up)
+    replace(ReceivePermissions, "apply_to_offline", apply_to_offline)
 
 
 @mutant("the users are in force before the matchers know it", seeds=0, scenario="users")
@@ -74,9 +74,9 @@ def in_force_too_early(replace: Replace) -> None:
     def install(self: ReceivePermissions, changed: set[str]) -> None:
         original(self, changed)
         waiting, self._waiting = self._waiting, type(self._waiting)()
-        underway, self._underway = self._underway, {}
-        self._see_in_force()
-        self._waiting, self._underway = waiting, underway
+        underway, self._in_flight = self._in_flight, {}
+        self._report_if_applied()
+        self._waiting, self._in_flight = waiting, underway
 
     replace(ReceivePermissions, "install", install)
 

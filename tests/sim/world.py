@@ -202,7 +202,7 @@ class World:
             # Few enough that answers come in several pieces, and pieces in several turns.
             patch.multiple(validity, PIECE=3, PIECE_LOOKS=10, LOOKS=4),
             # So that a change of the users takes several steps, and guards end while something still comes.
-            patch.multiple(receive_permissions, RENEWED_AT_ONCE=1, RENEWALS_UNDERWAY=2, CLOCKS_US=2000 * TICK_MS),
+            patch.multiple(receive_permissions, RENEWED_AT_ONCE=1, RENEWALS_IN_FLIGHT=2, CLOCKS_US=2000 * TICK_MS),
         ):
             self._run()
 

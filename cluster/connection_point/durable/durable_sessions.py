@@ -157,7 +157,7 @@ class DurableSessions:
             max_deliver=hello.max_deliver,
             reports_handed=hello.reports_handed,
         )
-        self._folds.tell_failures(session)
+        self._folds.send_failures(session)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
         return session
@@ -170,7 +170,7 @@ class DurableSessions:
         if greeting is None:
             return
         durable = session.as_durable
-        self._changes.tell_groups(session)
+        self._changes.update_groups(session)
         if durable.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
@@ -181,7 +181,7 @@ class DurableSessions:
         """Detach a durable session from its connection, which has ended."""
         session.connection = None
         session.greeting = None
-        self._changes.tell_groups(session)
+        self._changes.update_groups(session)
         self._publication_intake.end(session)
         durable.detach(self._clock.now_ms or None)  # the time is unknown before the first tick
         self._mqtt_sessions.publish_will_if_due(durable)

@@ -218,7 +218,7 @@ class SessionReceiver:
         if changes:
             self._client_names.name(key, client_id)
             self._changes.send(session.access_point, changes)
-        self._receive_permissions.take_up(session)
+        self._receive_permissions.apply_to_offline(session)
 
     def _forget(self, client_id: str, arrival: ArrivingSession) -> None:
         del self._arrivals[client_id]

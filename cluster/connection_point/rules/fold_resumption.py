@@ -81,7 +81,7 @@ class FoldResumption:
         states = _moved(encoded) if encoded else {}
         for folded in [one for one in session.folds.values() if one.awaits_state]:
             self.resume(folded, states.get(folded.number), marks)
-        self._folds.see_permission(session)
+        self._folds.check_permission(session)
 
     def resume(
         self,

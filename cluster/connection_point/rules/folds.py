@@ -48,7 +48,7 @@ from cluster.wire.frames import Done, Facts, Refused, TellAgain
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
 """The tolerated clock skew between connection points. Timestamps further in the future are clamped."""
-DUE_FEW = 64
+HEAP_SLACK = 64
 """The timer heap is compacted when it has this many entries more than four times the number of rules."""
 REMEMBERED = 50_000
 """The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
@@ -90,7 +90,7 @@ class Folds:
         self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""
         self._clock_us = 0
-        self._stands_until_us = 0
+        self._stopped_until_us = 0
         """The wall-clock time until which the rules' clock is stopped."""
         self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
@@ -129,7 +129,7 @@ class Folds:
             if again and session.rules.coming is not None:
                 folded.awaits_state = True
             elif again or former is not None:
-                self._tell_restarted(folded)
+                self._send_restarted(folded)
 
     def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription[Session]:
         """Register a subscription with empty rule state. If `query` is None, no rule runs."""
@@ -164,17 +164,17 @@ class Folds:
         if folded.awaits_state:
             folded.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
         else:
-            self._tell_restarted(folded)
+            self._send_restarted(folded)
         self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
         return folded
 
-    def _tell_restarted(self, folded: FoldedSubscription[Session]) -> None:
+    def _send_restarted(self, folded: FoldedSubscription[Session]) -> None:
         assert folded.fold is not None, "it has just begun"
         folded.fold.emitted = 1
         self._counters["fold_restarts"] += 1
         self._push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
-    def tell_failures(self, session: Session) -> None:
+    def send_failures(self, session: Session) -> None:
         """Send `ended` for each failed rule to a client that resumes a durable session and may not have seen it."""
         for number, folded in session.folds.items():
             if folded.failure is not None:
@@ -192,9 +192,9 @@ class Folds:
             self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
         self.store.changed(folded)
-        told = folded.fold.current()
-        if told:
-            self._push(session, frame.number, told, initial=True)
+        results = folded.fold.current()
+        if results:
+            self._push(session, frame.number, results, initial=True)
         self._out.write(session, Done(frame.request))
         return ROW_US * (1 + len(folded.fold.rows))
 
@@ -213,7 +213,7 @@ class Folds:
             self.close(session, number)
         self._budgets.pop(session.key, None)
 
-    def see_permission(self, session: Session) -> None:
+    def check_permission(self, session: Session) -> None:
         """Restart the session's rules if the user's receive permission has changed since their state was built."""
         if session.is_frozen or session.queue.arriving is not None:
             return  # the migration's destination checks once it has the state
@@ -248,7 +248,7 @@ class Folds:
         plain = [number not in folds for number in numbers]
         if all(plain):
             return chunk, None
-        told: list[Chunk] = []
+        results: list[Chunk] = []
         first = at = 0
         for run, sequence, length, matches in zip(
             columns.unpack(UINT32, chunk.run),
@@ -270,10 +270,10 @@ class Folds:
                     attributes = _attributes.decode(payload)
                 found = self._fold(folded, arrival, attributes)
                 if found:
-                    told.append(self._chunk(number, found))
+                    results.append(self._chunk(number, found))
             first, at = last, end
         rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
-        return rest, joined(told) if told else None
+        return rest, joined(results) if results else None
 
     def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
         """Feed retained publications to a new subscription's rule. After the last batch, process the buffered live
@@ -281,26 +281,26 @@ class Folds:
         """
         folded = session.folds[number]
         self.store.changed(folded)
-        told: list[RuleResult] = []
+        results: list[RuleResult] = []
         for one in publications:
             arrival = Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload)
-            told += self._take(folded, arrival, _attributes.decode(one.payload))
-        if told:
-            for each in told:
+            results += self._take(folded, arrival, _attributes.decode(one.payload))
+        if results:
+            for each in results:
                 each.late = False  # retained publications predate the rule's clock, so they are not late
-            self._push(session, number, told, initial=True)
+            self._push(session, number, results, initial=True)
         if last:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
 
     def take_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
-        told = self._fold_all(folded, arrivals)
-        if told:
-            self._push(folded.session, folded.number, told)
+        results = self._fold_all(folded, arrivals)
+        if results:
+            self._push(folded.session, folded.number, results)
 
     def _fold_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> list[RuleResult]:
-        return [told for one in arrivals for told in self._fold(folded, one, _attributes.decode(one.payload))]
+        return [result for one in arrivals for result in self._fold(folded, one, _attributes.decode(one.payload))]
 
     def _fold(
         self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
@@ -350,12 +350,12 @@ class Folds:
     def tick(self) -> None:
         """Advance the rules' clock, and queue the results of due timers."""
         if self._membership.recovering or self._membership.view is None:
-            self._stands_until_us = self._clock.time_us + self._grace_us
+            self._stopped_until_us = self._clock.time_us + self._grace_us
         elif self.away_since_us:
             self._end_pause()
         if not self.away_since_us:
             self.store.listens(self._clock.time_us)
-        if self._clock.time_us < self._stands_until_us:
+        if self._clock.time_us < self._stopped_until_us:
             return
         self._clock_us = max(self._clock_us, self._clock.time_us - self._grace_us)
         seen = []
@@ -370,9 +370,9 @@ class Folds:
                 and folded.session.is_within_limit
             ):
                 self.store.changed(folded)
-                told = folded.fold.advance(self._clock_us)
-                if told:
-                    self._push(folded.session, folded.number, told)
+                results = folded.fold.advance(self._clock_us)
+                if results:
+                    self._push(folded.session, folded.number, results)
         for folded in seen:
             self.schedule(folded)
 
@@ -380,7 +380,7 @@ class Folds:
         """End the outage after a restart, and postpone the durable rules' timers by its length."""
         begin_us, self.away_since_us = self.away_since_us, 0
         self.store.listens(self._clock.time_us)
-        self._stands_until_us = self._clock.time_us + self._grace_us
+        self._stopped_until_us = self._clock.time_us + self._grace_us
         for session in self._table.sessions.values():
             for folded in session.folds.values():
                 if folded.fold is not None and folded.recorder is not None:
@@ -397,23 +397,23 @@ class Folds:
             folded.due_us = due_us
             self._pushed += 1
             heappush(self._due, (due_us, self._pushed, folded))
-            if len(self._due) > 4 * self._count + DUE_FEW:
+            if len(self._due) > 4 * self._count + HEAP_SLACK:
                 # Most heap entries are stale. Drop them, so that they do not keep closed sessions in memory.
                 self._due = [one for one in self._due if one[2].fold is not None and one[2].due_us == one[0]]
                 heapify(self._due)
 
     # Results ---------------------------------------------------------------------------------------------------------
 
-    def _push(self, session: Session, number: int, told: list[RuleResult], *, initial: bool = False) -> None:
-        (session.durable or session.outbox).push(self._chunk(number, told, initial=initial))
+    def _push(self, session: Session, number: int, results: list[RuleResult], *, initial: bool = False) -> None:
+        (session.durable or session.outbox).push(self._chunk(number, results, initial=initial))
         self._table.touched[session.key & SESSION_MASK] = session
 
-    def _chunk(self, number: int, told: list[RuleResult], *, initial: bool = False) -> Chunk:
+    def _chunk(self, number: int, results: list[RuleResult], *, initial: bool = False) -> Chunk:
         """Encode a rule's results as a chunk of notifications."""
-        self._counters["told"] += len(told)
+        self._counters["told"] += len(results)
         runs: dict[tuple[str, int, int], int] = {}
         run, sequences, payloads, facts = [], [], [], []
-        for one in told:
+        for one in results:
             arrival = one.arrival
             self._counters["told_late"] += one.late
             if arrival is None:
@@ -432,8 +432,8 @@ class Folds:
             columns.pack(UINT32, run),
             columns.pack(UINT64, sequences),
             columns.pack(UINT32, list(map(len, payloads))),
-            columns.pack(UINT32, [1] * len(told)),
-            columns.pack(UINT32, [number] * len(told)),
+            columns.pack(UINT32, [1] * len(results)),
+            columns.pack(UINT32, [number] * len(results)),
             b"".join(payloads),
             facts,
         )

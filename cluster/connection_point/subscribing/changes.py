@@ -35,22 +35,22 @@ from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK, first_number
 from cluster.view import View
 from cluster.view.routing import access_point_of
 
-CHANGES_UNDERWAY = 1024
-CHANGE_BYTES_UNDERWAY = 128 << 10
+CHANGES_IN_FLIGHT = 1024
+CHANGE_BYTES_IN_FLIGHT = 128 << 10
 """Limits on unconfirmed changes: their number, and the bytes of normal forms they add or remove (one may overshoot).
 
 A matcher takes about 4 ms to add 100 kB and 3 ms to remove it, and matches no publications meanwhile.
 """
-REMOVALS_UNDERWAY = 500
-REMOVAL_BYTES_UNDERWAY = 64 << 10
+REMOVALS_IN_FLIGHT = 500
+REMOVAL_BYTES_IN_FLIGHT = 64 << 10
 """Limits on the number and bytes of unconfirmed removals for departed clients, about 5 ms of a matcher's time.
 
 They leave capacity for the requests of connected clients.
 """
 REPLAYED_AT_ONCE = 500
 """The number of changes that a recovery resends per batch, about 10 ms of a matcher's time."""
-REPLAYED_UNDERWAY = 4000
-REPLAYED_BYTES_UNDERWAY = 1 << 20
+REPLAYED_IN_FLIGHT = 4000
+REPLAYED_BYTES_IN_FLIGHT = 1 << 20
 """Limits on the number and bytes of resent changes that are unconfirmed.
 
 A new matcher that received seconds of work at once would miss its heartbeats, and be declared dead.
@@ -76,8 +76,8 @@ class ChangeReplay:
     @property
     def more(self) -> bool:
         """Whether another batch can be sent without waiting for confirmations."""
-        has_room = len(self._unanswered) < REPLAYED_UNDERWAY and self._bytes < REPLAYED_BYTES_UNDERWAY
-        return self._changes is not None and has_room
+        has_capacity = len(self._unanswered) < REPLAYED_IN_FLIGHT and self._bytes < REPLAYED_BYTES_IN_FLIGHT
+        return self._changes is not None and has_capacity
 
     def answered(self, change: int) -> None:
         """Record that the matchers have confirmed this change."""
@@ -86,8 +86,8 @@ class ChangeReplay:
     def step(self) -> dict[Peer, list[SubscriptionChange]]:
         """Return the next batch of changes to resend, grouped by access point."""
         chosen: dict[Peer, list[SubscriptionChange]] = {}
-        for _ in range(min(REPLAYED_AT_ONCE, REPLAYED_UNDERWAY - len(self._unanswered))):
-            if self._bytes >= REPLAYED_BYTES_UNDERWAY:
+        for _ in range(min(REPLAYED_AT_ONCE, REPLAYED_IN_FLIGHT - len(self._unanswered))):
+            if self._bytes >= REPLAYED_BYTES_IN_FLIGHT:
                 break
             following = None if self._changes is None else next(self._changes, None)
             if following is None:
@@ -131,7 +131,7 @@ class Changes:
     @property
     def full(self) -> bool:
         """Whether too many changes are unconfirmed, so that clients' subscription requests must wait."""
-        return len(self.underway) >= CHANGES_UNDERWAY or self._bytes >= CHANGE_BYTES_UNDERWAY
+        return len(self.underway) >= CHANGES_IN_FLIGHT or self._bytes >= CHANGE_BYTES_IN_FLIGHT
 
     @property
     def settled(self) -> bool:
@@ -196,7 +196,7 @@ class Changes:
                 del self._order[change.message.subscription]
         return answered
 
-    def tell_groups(self, session: Session) -> None:
+    def update_groups(self, session: Session) -> None:
         """Update the matchers' shared-subscription groups after a durable session connects or disconnects."""
         subscriptions = session.subscriptions
         for number, held in subscriptions.held.items() if subscriptions.shared_any else ():
@@ -217,7 +217,7 @@ class Changes:
             return
         assert self._membership.view is not None, "a session before a view"
         size = sum(self._removals.values())
-        while self._left and len(self._removals) < REMOVALS_UNDERWAY and size < REMOVAL_BYTES_UNDERWAY:
+        while self._left and len(self._removals) < REMOVALS_IN_FLIGHT and size < REMOVAL_BYTES_IN_FLIGHT:
             key, subscriptions = self._left[0]
             held = subscriptions.popleft()
             if not subscriptions:
@@ -285,9 +285,9 @@ class Changes:
             self._out.append(Send(access_point, ChangeSubscriptions(changes)))
         if self.replay.more:
             self._out.append(Again())
-        self.see_rebuilt()
+        self.report_if_rebuilt()
 
-    def see_rebuilt(self) -> None:
+    def report_if_rebuilt(self) -> None:
         """Send Rebuilt to the coordinator once all resent changes are confirmed."""
         if self.replay is not None and self.replay.done:
             assert self._membership.view is not None, "rebuilt without a view"

@@ -85,7 +85,7 @@ class FilterJudge:
         elif self._clock.now_ms - self._asked_ms > FRESH_MS:
             self._ask()
 
-    def told(self, message: SeenLately) -> None:
+    def receive_statistics(self, message: SeenLately) -> None:
         """Cache the attribute statistics from the coordinator, and answer the waiting clients."""
         self._seen = _decode(message.seen)
         self._seen_ms, self._asked_ms = self._clock.now_ms, None

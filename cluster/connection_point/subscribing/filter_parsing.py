@@ -46,7 +46,7 @@ class FilterParsing:
         """For each connection, the parse job of its next frame."""
         self._awaited: dict[int | None, FilterJob[Any]] = {}
         """For each connection, the job that blocked its next frame at the last attempt."""
-        self._underway: dict[str, FilterJob[Any]] = {}
+        self._in_flight: dict[str, FilterJob[Any]] = {}
         """For each user, the job that the worker is running."""
 
     def subscription(self, session: Session, text: str) -> FilterJob[ParsedSubscription]:
@@ -84,8 +84,8 @@ class FilterParsing:
                 return True
         job.needs_worker = True
         user = job.task.permission.user
-        if user not in self._underway:
-            self._underway[user] = job
+        if user not in self._in_flight:
+            self._in_flight[user] = job
             self._out.append(ParseFilter(user, job.task))
         return False
 
@@ -102,7 +102,7 @@ class FilterParsing:
 
     def parsed(self, event: FilterParsed) -> None:
         """Store the worker's result in its job. If the worker failed, run the task inline."""
-        job = self._underway.pop(event.user)
+        job = self._in_flight.pop(event.user)
         job.result, job.needs_worker = event.result or job.peek(), False
 
     def forget(self, connection: int | None) -> None:

@@ -29,7 +29,7 @@ At the default rate of 20 ms per second, this allows 10,000 typical filters at o
 """
 COSTLY_US: Final = 1_000
 COSTLY_US_PER_S: Final = 50_000
-COSTLY_US_MOST: Final = 125_000
+COSTLY_BURST_US: Final = 125_000
 """The burst size of the anonymous clients' filter budget: about ten of the largest normal forms."""
 LONG: Final = 100
 """An anonymous client waits for the budget only if its filter has more characters than this."""
@@ -46,7 +46,7 @@ class FilterWork:
         """The buckets by (user, `filter_ms_per_s`), because a user's login tokens may name roles with different
         limits.
         """
-        self._others = Bucket(COSTLY_US_MOST, 1000 * COSTLY_US_MOST / COSTLY_US_PER_S, 0)
+        self._others = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()
         """The connections whose next frame is throttled."""
 

@@ -48,7 +48,7 @@ RENEWED_BYTES = 10_000
 """Maximum number and bytes of normal forms recomputed per round, about 1 ms of work. The last one may exceed the
 bytes.
 """
-RENEWALS_UNDERWAY = 200
+RENEWALS_IN_FLIGHT = 200
 """Maximum unconfirmed updates caused by permission changes. The remaining capacity is left for client requests."""
 
 
@@ -80,9 +80,9 @@ class ReceivePermissions:
         self.limits = config.filter_limits
         self._waiting: deque[Session] = deque()
         """Sessions that still have subscriptions to update."""
-        self._underway: dict[int, tuple[Session, Guard | None]] = {}
+        self._in_flight: dict[int, tuple[Session, Guard | None]] = {}
         """The unconfirmed changes by number, each with its session and the guard that waits for it."""
-        self._is_told = True
+        self._is_reported = True
         """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
         """Set when a subscription with a shared rule gets a new normal form. The reader must clear it."""
@@ -118,14 +118,14 @@ class ReceivePermissions:
         if former is None and not subscriptions.held and not subscriptions.closed_any:
             return  # the session is new
         if former is not None and former.receives == permission.receives:
-            self._folds.see_permission(session)
+            self._folds.check_permission(session)
             if former.role != permission.role and subscriptions.shared_any:
                 subscriptions.outdated.update(number for number, held in subscriptions.held.items() if held.member)
                 self._waiting.append(session)
             return
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
         session.outbox.sift(None if guard is None else guard.admitted)
-        self._folds.see_permission(session)
+        self._folds.check_permission(session)
         subscriptions.outdated = set(subscriptions.held)
         for change in subscriptions.closing.values():
             self._await(session, change)
@@ -136,15 +136,15 @@ class ReceivePermissions:
 
     def install(self, changed: set[str]) -> None:
         """Reapply permissions after the users file has changed. `changed` names the affected users."""
-        self._is_told = False
+        self._is_reported = False
         for session in list(self._table.sessions.values()) if changed else ():
             if session.connection is not None:
                 self.hold(session, self._table.connections[session.connection].permission)
             elif owner_of(session.client_id) in changed:
-                self.take_up(session)
-        self._see_in_force()
+                self.apply_to_offline(session)
+        self._report_if_applied()
 
-    def take_up(self, session: Session) -> None:
+    def apply_to_offline(self, session: Session) -> None:
         """Apply its owner's current permission to a disconnected durable session.
 
         If the owner has no permission, the session waits. The user may be disabled, may be an external user who must
@@ -158,11 +158,11 @@ class ReceivePermissions:
             session.subscriptions.permission = permission  # its filters were also normalised without authentication
         self.hold(session, permission)
 
-    def take_up_restored(self) -> None:
+    def apply_to_restored(self) -> None:
         """Apply permissions to all sessions recovered from disk, once the users are known."""
         for session in self._table.sessions.values():
             if session.subscriptions.permission is None:
-                self.take_up(session)
+                self.apply_to_offline(session)
 
     # Updating normal forms ----------------------------------------------------------------------------------------
 
@@ -171,7 +171,7 @@ class ReceivePermissions:
         if not self._waiting or self._membership.recovering:
             return
         count = size = 0
-        while self._waiting and len(self._underway) < RENEWALS_UNDERWAY and not self._changes.full:
+        while self._waiting and len(self._in_flight) < RENEWALS_IN_FLIGHT and not self._changes.full:
             if count >= RENEWED_AT_ONCE or size >= RENEWED_BYTES:
                 self._out.append(Again())
                 break
@@ -181,8 +181,8 @@ class ReceivePermissions:
                 count += 1
                 continue
             self._waiting.popleft()
-            self._see_renewed(session, session.guard)
-        self._see_in_force()
+            self._check_renewed(session, session.guard)
+        self._report_if_applied()
 
     def _renew(self, session: Session, number: int) -> int:
         """Update a subscription's normal form for the current permission. Return the bytes processed, as a cost
@@ -241,23 +241,23 @@ class ReceivePermissions:
 
     def _await(self, session: Session, change: int) -> None:
         """Keep the session's guard in place until the matchers have confirmed this change."""
-        if change in self._changes.underway and self._underway.get(change) != (session, session.guard):
-            self._underway[change] = session, session.guard
+        if change in self._changes.underway and self._in_flight.get(change) != (session, session.guard):
+            self._in_flight[change] = session, session.guard
             if session.guard is not None:
                 session.guard.unanswered += 1
 
     def answered(self, change: int) -> None:
         """Handle the matchers' confirmation of a subscription change. Changes unrelated to permissions are ignored."""
-        found = self._underway.pop(change, None)
+        found = self._in_flight.pop(change, None)
         if found is None:
             return
         session, guard = found
         if guard is not None:
             guard.unanswered -= 1
-        self._see_renewed(session, guard)
-        self._see_in_force()
+        self._check_renewed(session, guard)
+        self._report_if_applied()
 
-    def _see_renewed(self, session: Session, guard: Guard | None) -> None:
+    def _check_renewed(self, session: Session, guard: Guard | None) -> None:
         """Once the matchers have all of a session's new normal forms, exempt later publications from its guard."""
         if session.subscriptions.outdated:
             return
@@ -265,8 +265,8 @@ class ReceivePermissions:
             guard.until_us = min(guard.until_us, self._clock.time_us + CLOCKS_US)
         self._durable_sessions.greet(session)
 
-    def _see_in_force(self) -> None:
+    def _report_if_applied(self) -> None:
         """Notify the coordinator once, when the current users file is in effect for every session here."""
-        if not self._is_told and not self._waiting and not self._underway:
-            self._is_told = True
+        if not self._is_reported and not self._waiting and not self._in_flight:
+            self._is_reported = True
             self._out.append(Send(COORDINATOR_PEER, UsersInForce(self._gate.version)))

@@ -303,7 +303,7 @@ class SubscriptionIntake:
             initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
             if initial is not None and not initial.asking:
                 self._validity.ask(change.session, initial)
-        self._changes.see_rebuilt()
+        self._changes.report_if_rebuilt()
         self._client_departure.see_emptied()
 
     def ask_for_valid(self) -> None:

@@ -337,7 +337,7 @@ def test_changes_of_one_subscription_are_confirmed_in_their_order(order: tuple[i
 
 def test_a_rebuild_goes_in_steps_and_waits_for_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscription_changes, "REPLAYED_AT_ONCE", 2)
-    monkeypatch.setattr(subscription_changes, "REPLAYED_UNDERWAY", 3)
+    monkeypatch.setattr(subscription_changes, "REPLAYED_IN_FLIGHT", 3)
     edge = Edge()
     clients = [edge.login(f"client {number}") for number in range(3)]
     for client in clients:

@@ -59,7 +59,7 @@ matchers.
 """
 TURN_US, ROUND_US = 500, 3000
 """CPU budgets for context changes, per client turn and per round. The last unit of work may exceed them."""
-WAITING_MOST = 256
+MAX_WAITING = 256
 """Maximum number of queued SetContext requests per client."""
 CLOCKS_US = 1_000_000
 """The tolerated clock skew between connection points."""
@@ -181,7 +181,7 @@ class ContextSwitching:
     def is_full(self, session: Session) -> bool:
         """Return whether the client's SetContext queue is full, so that its next request must stay unread."""
         requests = self._busy.get(session.key & SESSION_MASK)
-        return requests is not None and len(requests.waiting) >= WAITING_MOST
+        return requests is not None and len(requests.waiting) >= MAX_WAITING
 
     def set_context(self, session: Session, frame: SetContext) -> int:
         """Queue a SetContext request, and start it if the client has no other. Return the CPU time in microseconds."""

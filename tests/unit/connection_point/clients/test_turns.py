@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from cluster.config import Config
-from cluster.connection_point.subscribing.changes import CHANGE_BYTES_UNDERWAY, CHANGES_UNDERWAY
+from cluster.connection_point.subscribing.changes import CHANGE_BYTES_IN_FLIGHT, CHANGES_IN_FLIGHT
 from cluster.messages import (
     Again,
     ChangeSubscriptions,
@@ -125,7 +125,7 @@ def test_a_paused_client_is_not_taken_for_a_silent_one() -> None:
     edge = Edge(Config())
     loud = edge.login()
     half = encode_frame(frames.Unsubscribe(5000, 5000))
-    filters = [frames.Subscribe(number, number, "a > 1", "block") for number in range(CHANGES_UNDERWAY + 10)]
+    filters = [frames.Subscribe(number, number, "a > 1", "block") for number in range(CHANGES_IN_FLIGHT + 10)]
     edge.raw(loud, b"".join(map(encode_frame, filters)) + half[:-1])
     rounds(edge)
     edge.pass_ms(100 * HEARTBEAT_MS)
@@ -143,7 +143,7 @@ def test_changes_under_way_are_bounded_over_all_clients() -> None:
     first, second = edge.login("first"), edge.login("second")
     flood(edge, first, *(frames.Subscribe(number, number, "a > 1", "block") for number in range(2000)))
     rounds(edge)
-    assert edge.machine.gauges()["changes_underway"] == CHANGES_UNDERWAY
+    assert edge.machine.gauges()["changes_underway"] == CHANGES_IN_FLIGHT
     flood(edge, second, publish(1), frames.Subscribe(1, 1, "a > 1", "block"), publish(2))
     assert Again() not in edge.feed(Drained()), "nothing to do until a matcher answers"
     published = [run for _, message in edge.sent if isinstance(message, Publications) for run in message.runs]
@@ -169,7 +169,7 @@ def test_large_normal_forms_under_way_are_bounded_in_bytes() -> None:
         if isinstance(message, ChangeSubscriptions)
         for change in message.changes
     ]
-    assert forms[0] > CHANGE_BYTES_UNDERWAY // 2, "the filter is as costly as it was meant to be"
+    assert forms[0] > CHANGE_BYTES_IN_FLIGHT // 2, "the filter is as costly as it was meant to be"
     assert len(forms) == 2
     for _ in range(5):
         edge.confirm_changes()

@@ -30,7 +30,7 @@ def test_nothing_is_done_at_once() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_everything_is_sent_once_within_the_window_and_a_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscription_changes, "REPLAYED_AT_ONCE", 7)
-    monkeypatch.setattr(subscription_changes, "REPLAYED_UNDERWAY", 20)
+    monkeypatch.setattr(subscription_changes, "REPLAYED_IN_FLIGHT", 20)
     rng = random.Random(seed)
     count = rng.choice((1, 7, 20, 21, 100))
     task = ChangeReplay(made(count))

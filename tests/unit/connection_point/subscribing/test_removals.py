@@ -6,7 +6,7 @@ import pytest
 
 from cluster.config import Config
 from cluster.connection_point.publishing.forwarder import MESSAGE_CHANGES
-from cluster.connection_point.subscribing.changes import CHANGES_UNDERWAY, REMOVALS_UNDERWAY
+from cluster.connection_point.subscribing.changes import CHANGES_IN_FLIGHT, REMOVALS_IN_FLIGHT
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -27,7 +27,7 @@ from tests.unit.edge import Edge
 from tests.unit.views import view
 
 ACCESS = Peer(ACCESS_POINT, 0)
-HELD = REMOVALS_UNDERWAY + 300
+HELD = REMOVALS_IN_FLIGHT + 300
 """Subscriptions of each client."""
 
 
@@ -65,7 +65,7 @@ def remove_all(edge: Edge, first: list[SubscriptionChange]) -> list[int]:
     changes = first
     while changes:
         assert all(change.normal_form is None for change in changes)
-        assert edge.machine.gauges()["changes_underway"] <= REMOVALS_UNDERWAY
+        assert edge.machine.gauges()["changes_underway"] <= REMOVALS_IN_FLIGHT
         removed += [change.subscription for change in changes]
         half = len(changes) // 2
         answer(edge, changes[:half])
@@ -82,7 +82,7 @@ def test_what_many_leave_behind_at_once_is_removed_in_portions_and_all_of_it() -
         edge.close(client)
     edge.drain()
     first = sent(edge)
-    assert len(first) == REMOVALS_UNDERWAY
+    assert len(first) == REMOVALS_IN_FLIGHT
     edge.drain()
     assert sent(edge) == [], "not before some are answered"
     assert remove_all(edge, first) == ids
@@ -98,12 +98,12 @@ def test_others_subscribe_while_it_is_removed() -> None:
     edge.say(other, frames.Subscribe(1, 0, "a > 1", "block"))
     (change,) = sent(edge)
     assert change.normal_form is not None
-    assert len(removals) < CHANGES_UNDERWAY // 2
+    assert len(removals) < CHANGES_IN_FLIGHT // 2
     answer(edge, [change])
     assert frames.Done(1) in edge.heard(other)
 
 
-@pytest.mark.parametrize("held", [HELD, REMOVALS_UNDERWAY, 2 * REMOVALS_UNDERWAY, 1])
+@pytest.mark.parametrize("held", [HELD, REMOVALS_IN_FLIGHT, 2 * REMOVALS_IN_FLIGHT, 1])
 def test_a_connection_point_is_empty_when_the_last_is_removed(held: int) -> None:
     edge, clients, ids = crowd("a", "b", held=held)
     edge.feed(Received(COORDINATOR_PEER, MoveClients(["host:1"], 1)))
