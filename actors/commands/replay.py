@@ -26,7 +26,7 @@ from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, Readi
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
 from cluster.readings.source import TROUBLES_KEPT, Publication
-from cluster.readings.times import ORDERS, Times, scan_times
+from cluster.readings.times import ORDERS, Times, survey_times
 
 BAR_STEPS = 1_000
 REPORT_AFTER_S = 2.0
@@ -197,7 +197,7 @@ def scan_times(readings: Readings, attribute: str, dates: str | None) -> Times |
                 click.echo("scanning the timestamps first", err=True)
             yield publication
 
-    return scan_times(slow(), attribute, dates)
+    return survey_times(slow(), attribute, dates)
 
 
 def describe_pace(times: Times, speed: float) -> str:

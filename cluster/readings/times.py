@@ -119,7 +119,7 @@ class Times:
         self._before = at
 
 
-def scan_times(publications: Iterable[Publication], attribute: str, order: Order | None = None) -> Times:
+def survey_times(publications: Iterable[Publication], attribute: str, order: Order | None = None) -> Times:
     """Scan all readings to detect the format and range of their timestamps. `order` is the day-month order, if known.
 
     Raises:

@@ -117,7 +117,7 @@ def test_columns_of_too_many_different_cells_are_read_alike(cells: list[str], de
     for kind in ColumnKind:
         slow, quick = Column("c", kind, decimal), Column("c", kind, decimal, columns=1_000_000)
         quick.read(["x"])
-        quick.forget()
+        quick.trim_cache()
         assert list(map(repr, quick.read(cells))) == list(map(repr, slow.read(cells)))
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from cluster.readings import ReadingsError
 from cluster.readings.ordering import by_time
-from cluster.readings.times import Times, scan_times, seconds_at
+from cluster.readings.times import Times, seconds_at, survey_times
 
 HOUR = 1_772_326_800
 """2026-03-01 01:00 UTC."""
@@ -47,29 +47,29 @@ def test_the_file_tells_the_day_from_the_month() -> None:
         (["02/03/2026 10:00", "02/13/2026 10:00"], "2026-02-03T10:00"),
         (["2/3/2026 10:00 AM", "2/3/2026 1:00 PM"], "2026-02-03T10:00"),
     ):
-        times = scan_times([{"at": date} for date in dates], "at")
+        times = survey_times([{"at": date} for date in dates], "at")
         assert times.first == seconds_at(first)
         assert times.ascending
         assert (times.form, times.count, times.readings) == ("text", 2, 2)
     doubtful = [{"at": "02/03/2026"}, {"at": "04/05/2026"}]
     with pytest.raises(ReadingsError, match=r"'02/03/2026'.*--dates day-first"):
-        scan_times(doubtful, "at")
-    assert scan_times(doubtful, "at", "month-first").first == seconds_at("2026-02-03")
+        survey_times(doubtful, "at")
+    assert survey_times(doubtful, "at", "month-first").first == seconds_at("2026-02-03")
 
 
 def test_a_look_at_times() -> None:
-    times = scan_times([{"time": HOUR * 1000}, {}, {"time": "?"}, {"time": (HOUR - 60) * 1000}], "time")
+    times = survey_times([{"time": HOUR * 1000}, {}, {"time": "?"}, {"time": (HOUR - 60) * 1000}], "time")
     assert (times.form, times.ascending, times.first, times.last) == ("milliseconds", False, HOUR - 60, HOUR)
     assert (times.readings, times.count, times.unread, times.example) == (4, 2, 1, "?")
-    assert scan_times([], "time").count == 0
+    assert survey_times([], "time").count == 0
     with pytest.raises(ReadingsError, match=r"no reading has time.*it may be in observed: --time-attribute observed"):
-        scan_times([{"n": 5, "ok": True, "observed": "2026-03-01T01:00Z"}], "time")
+        survey_times([{"n": 5, "ok": True, "observed": "2026-03-01T01:00Z"}], "time")
     with pytest.raises(ReadingsError, match="time is not a timestamp, for example 'noon', so"):
-        scan_times([{"time": "noon"}], "time")
+        survey_times([{"time": "noon"}], "time")
 
 
 def test_a_clock_that_was_never_set_is_no_time() -> None:
-    times = scan_times([{"time": 12}, {"time": HOUR}], "time")
+    times = survey_times([{"time": 12}, {"time": HOUR}], "time")
     assert [times.at({"time": value}) for value in (12, HOUR, None)] == [None, HOUR, None]
     counted = Times("time")
     assert counted.at({"time": 12}) == 12, "all of them may count from a start of their own"
