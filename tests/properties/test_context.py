@@ -63,7 +63,7 @@ def test_a_template_matches_what_its_values_written_out_do_in_filters_and_in_rul
         assert text_of(template) == text
         assert len(names_in(text)) == text.count("$v")
         rule = ExpressionParser(expression_text(ExpressionParser(text).condition())).condition()
-        holds = RowMemory(most=1, context=context).compile(rule)
+        holds = RowMemory(limit=1, context=context).compile(rule)
         exact, wide = bound(template, context), widest(template)
         for _ in range(15):
             reading = random_attributes(rng)

@@ -66,7 +66,7 @@ def test_a_filter_means_the_same_as_a_condition(seed: int) -> None:
     for one in filters(seed + 50, 150, 3):
         condition = ExpressionParser(one.text).condition()
         assert ExpressionParser(expression_text(condition)).condition() == condition
-        holds = RowMemory(most=1, context={}).compile(condition)
+        holds = RowMemory(limit=1, context={}).compile(condition)
         for _ in range(8):
             attributes = random_attributes(rng)
             assert holds(attributes, []) is evaluate(one.tree, attributes), one.text
