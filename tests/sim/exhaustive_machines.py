@@ -115,8 +115,11 @@ def twin(thing: Any, known: dict[int, Any]) -> Any:
             copy[twin(key, known)] = twin(value, known)
         return copy
     if isinstance(thing, list | deque):
-        copy = known[id(thing)] = kind()
+        copy = known[id(thing)] = kind.__new__(kind)
         copy.extend(twin(part, known) for part in thing)
+        if kind not in (list, deque):
+            for name, value in _attributes(thing):
+                setattr(copy, name, twin(value, known))
         return copy
     if isinstance(thing, set | bytearray):
         return kind(thing)
