@@ -6,6 +6,7 @@ from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MOST, Recovery, Reco
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
+    EXIT_POINT,
     MATCHER,
     Installed,
     Peer,
@@ -42,6 +43,14 @@ def test_it_goes_through_its_phases_as_the_last_answer_comes() -> None:
     assert recovery.rebuild() == [Send(peer, Rebuild(5, [tuple(M1)])) for peer in (CP0, CP1)]
     assert recovery.waiting == {CP0, CP1}
     assert [recovery.answered(peer, Rebuilt(5)) for peer in (CP0, CP0, CP1)] == [False, False, True]
+
+
+def test_exit_points_that_write_are_asked_to_rebuild_in_the_second_phase() -> None:
+    recovery = Recovery(1_000, writes=True)
+    recovery.died({M1: 3})
+    assert {type(one.message) for one in recovery.connect(VIEW, PEERS)} == {Recover}
+    assert [one.peer for one in recovery.rebuild()] == [CP0, CP1, Peer(EXIT_POINT, 0)]
+    assert Peer(EXIT_POINT, 0) in recovery.waiting
 
 
 def test_answers_of_another_phase_view_or_role_are_no_answers() -> None:

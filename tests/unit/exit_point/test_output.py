@@ -288,6 +288,15 @@ def test_no_room_is_told_to_those_who_asked() -> None:
     assert (gauges["output_appended"], gauges["output_lost"], gauges["output_overloaded"]) == (2, 2, 1)
 
 
+def test_the_output_is_not_read_until_every_exit_point_has_stopped_writing() -> None:
+    """A row that another exit point wrote after the read would be written twice. Rebuild says that all have stopped."""
+    bench = Bench()
+    bench.told(COORDINATOR_PEER, Recover(2, list(VIEW.members), VIEW.owners, []))
+    assert not bench.take(ReadOutput)
+    bench.told(COORDINATOR_PEER, Rebuild(2, []))
+    assert bench.take(ReadOutput) == [ReadOutput()]
+
+
 def test_after_a_recovery_what_is_written_is_released_and_not_written_again() -> None:
     bench = Bench()
     bench.join(result([stored(count=4)], {place: {ANN: [1]} for place in range(4)}))
