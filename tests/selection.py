@@ -4,8 +4,8 @@
     pytest -m slow     only the slow tests
     pytest --slow      both
 
-A slow test that is named on the command line (`FILE::TEST`) also runs. Every slow test is a larger size, more seeds or
-a longer variant of a default test.
+A slow test that is named on the command line (`FILE::TEST`) also runs. When you mark a test slow, keep a smaller case
+of the same behaviour in the default run.
 """
 
 from __future__ import annotations

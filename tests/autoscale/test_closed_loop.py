@@ -17,6 +17,7 @@ from tests.autoscale.__main__ import main
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.run import START, play
 from tests.autoscale.scenarios import SCENARIOS
+from tests.selection import seeds, slow
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 COARSE_S = 60.0
@@ -28,11 +29,12 @@ def policy() -> ScalingPolicy:
     return load_policy(CONFIGS / "autoscaler.yaml")
 
 
-def test_a_day_of_steady_load_changes_nothing(policy: ScalingPolicy) -> None:
-    outcome = play(1, SCENARIOS["steady"], policy, COARSE_S)
+@pytest.mark.parametrize("hours", [3, slow(24)])
+def test_steady_load_changes_nothing(policy: ScalingPolicy, hours: int) -> None:
+    outcome = play(1, dataclasses.replace(SCENARIOS["steady"], hours=hours), policy, COARSE_S)
     assert outcome.trouble == []
     assert outcome.late_turns == 0
-    assert outcome.card.seconds == pytest.approx(86_400)
+    assert outcome.card.seconds == pytest.approx(hours * 3600)
 
 
 def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
@@ -46,7 +48,7 @@ def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
 
 
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first", "cost-first", "cupus"])
-@pytest.mark.parametrize("seed", [15, 24])
+@pytest.mark.parametrize("seed", [15, slow(24)])
 def test_steady_noise_changes_nothing_under_any_policy_with_the_default_tolerance(name: str, seed: int) -> None:
     """Seeds whose exit point is 2 % below the edge of the balanced policy's band; at the pace at which a trend is seen
     in few points. `python -m tests.autoscale --scenario steady` has the whole day.
@@ -70,14 +72,15 @@ def test_peaks_that_recur_are_held_where_the_policy_says_so(policy: ScalingPolic
     assert sum(thrifty.card.replica_hours.values()) < sum(held.card.replica_hours.values())
 
 
-def test_a_days_pattern_costs_little_more_than_the_optimum(policy: ScalingPolicy) -> None:
-    outcome = play(2, dataclasses.replace(SCENARIOS["daily"], hours=24), policy, COARSE_S)
+@pytest.mark.parametrize("interval_s", [4 * COARSE_S, slow(COARSE_S)])
+def test_a_days_pattern_costs_little_more_than_the_optimum(policy: ScalingPolicy, interval_s: float) -> None:
+    outcome = play(2, dataclasses.replace(SCENARIOS["daily"], hours=24), policy, interval_s)
     assert outcome.trouble == []
     assert 0.5 < outcome.card.cost / outcome.optimum <= 1.3
     assert outcome.card.transitions >= 4, "it follows the load"
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize("name", ["step", "aborts"])
 def test_a_load_step_is_answered_within_three_transitions(policy: ScalingPolicy, name: str, seed: int) -> None:
     outcome = play(seed, dataclasses.replace(SCENARIOS[name], hours=0.6), policy)
@@ -140,7 +143,7 @@ def test_slices_that_share_full_cores_are_not_made_more(name: str) -> None:
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) <= 7
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, slow(2)])
 def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, seed: int) -> None:
     """By the slices' own time these eight cores have room for five more after the step at 1,800 s, which ask for it."""
     outcome = play(seed, dataclasses.replace(SCENARIOS["clients"], hours=0.55), policy, 4.0)
@@ -151,7 +154,7 @@ def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, se
     assert outcome.card.missed > 1, "it is asked for more"
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(1, 2))
 def test_where_cores_are_free_clients_are_no_reason_not_to_grow(policy: ScalingPolicy, seed: int) -> None:
     plain = dataclasses.replace(SCENARIOS["step"], hours=0.55)
     roomy = dataclasses.replace(plain, cores=64.0, clients=1.6e-3)

@@ -112,6 +112,7 @@ def lightened(directory: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold(tmp_path: Path) -> None:
     """configs/cluster.yaml with configs/autoscaler.yaml, lightened, on a Ray cluster that somebody else runs, as
     `address: auto` finds it; by the benchmark, which overrides ports and data directory, quickens the policy, and

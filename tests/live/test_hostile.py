@@ -13,6 +13,7 @@ from tests.live.processes import printed
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.slow
 def test_the_victim_of_a_small_attack_loses_nothing() -> None:
     command = [sys.executable, "-m", "bench.hostile", "--seconds", "10", "--scale", "0.02", "--rate", "200", "--json"]
     figures = json.loads(printed(command))

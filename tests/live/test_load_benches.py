@@ -30,6 +30,7 @@ def test_overload_ends_and_everything_acknowledged_is_delivered() -> None:
     assert set(figures["bars"]) == {"goodput", "rss", "normal"}
 
 
+@pytest.mark.slow
 def test_whom_slow_subscribers_cost_something_is_told() -> None:
     figures = figures_of(
         "slow", "--clients", "12", "--rate", "300", "--seconds", "3", "--rounds", "1",
@@ -40,12 +41,14 @@ def test_whom_slow_subscribers_cost_something_is_told() -> None:
     assert figures["acknowledged"] > 0
 
 
+@pytest.mark.slow
 def test_a_small_herd_comes_back_whole() -> None:
     figures = figures_of("herd", "--clients", "60", "--rounds", "2", "--tls", "--calm", "1")
     assert (figures["not_back"], figures["sessions"]) == (0, 60)
     assert figures["back_s"]["max"] is not None
 
 
+@pytest.mark.slow
 def test_logins_are_measured_by_what_they_are_made_with() -> None:
     figures = json.loads(printed([sys.executable, "-m", "bench.logins", "--seconds", "0.2", "--json"]))
     for name in ("none", "secret", "password", "password_again"):
@@ -53,6 +56,7 @@ def test_logins_are_measured_by_what_they_are_made_with() -> None:
     assert figures["password_ms"] > figures["password_again_ms"]
 
 
+@pytest.mark.slow
 def test_what_writing_costs_a_running_exit_point_is_measured() -> None:
     command = [sys.executable, "-m", "bench.spark.exit_point", "--rate", "500", "--seconds", "1", "--warm-up-s", "0.5"]
     more = ["--stored-rate", "200", "--stored-s", "1"]

@@ -20,6 +20,7 @@ from cluster.output.rows import attributes_of
 from tests.live.processes import COMMAND, PATIENCE_S, PATIENT, Up, printed
 from tests.live.test_recovery import strike
 from tests.live.traffic import FILTERS, Traffic, traffic
+from tests.selection import slow
 
 pytestmark = [
     pytest.mark.live,
@@ -51,7 +52,8 @@ async def write_stored(broker: Broker, made: Traffic, acknowledged: list[int], e
             await asyncio.sleep(0.002)
 
 
-def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
+@pytest.mark.parametrize("slots", [(0,), slow((0, 1, 0))], ids=["once", "three times"])
+def test_exit_points_die_while_they_write(tmp_path: Path, slots: tuple[int, ...]) -> None:
     config = Config(
         name="output",
         data_directory=str(tmp_path),
@@ -69,7 +71,7 @@ def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
             kept.append(made)
             enough = asyncio.Event()
             careful = asyncio.create_task(write_stored(broker, made, acknowledged, enough))
-            for slot in (0, 1, 0):
+            for slot in slots:
                 before = len(acknowledged)
                 async with asyncio.timeout(PATIENCE_S):
                     while len(acknowledged) < before + 20:
@@ -96,6 +98,7 @@ def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_what_is_killed_leaves_nothing_unread_and_goes_on(tmp_path: Path) -> None:
     """Of an exit point that dies at the end the rows are sealed by `up`, of a whole cluster that dies by who reads; and
     where everything was killed, with Ray, `up` goes on.

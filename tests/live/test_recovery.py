@@ -196,6 +196,7 @@ def test_mqtt_and_the_sdk_get_equal_sets_while_copies_are_added_killed_and_remov
     live.run(story())
 
 
+@pytest.mark.slow
 def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live: Lasting) -> None:
     """It leaves one slice of each layer. Both subscribers begin at the connection point that leaves."""
     broker, fleet, durable, ordinary = live.broker, Fleet(), Dispatcher(), Dispatcher()

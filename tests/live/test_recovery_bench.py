@@ -16,6 +16,7 @@ SMALL = ["--rate", "100", "--subscriptions", "200", "--clients", "4", "--publish
 SMALL += ["--spares", "1", "--slices", "2-1-1-1"]
 
 
+@pytest.mark.slow
 def test_a_small_run_loses_nothing_and_its_faults_happen() -> None:
     command = [sys.executable, "-m", "bench.recovery", "--role", "all", "--kills", "5", *SMALL, "--json"]
     figures = json.loads(printed(command))

@@ -55,6 +55,7 @@ def pids(status: Document) -> list[int]:
     return [row["pid"] for row in status["members"]]
 
 
+@pytest.mark.slow
 def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
     config = Config(
         name="standby",

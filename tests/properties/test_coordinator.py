@@ -77,6 +77,7 @@ from cluster.messages import (
     UsersInForce,
 )
 from cluster.view import View, view_of
+from tests.selection import slow
 from tests.unit.views import fewest_moves
 
 CONFIG = Config(
@@ -450,7 +451,7 @@ class World:
             assert epochs == sorted(set(epochs)), "a number is used once"
 
 
-@pytest.mark.parametrize("first", range(0, 100, 10))
+@pytest.mark.parametrize("first", [0, 10, 20, *map(slow, range(30, 100, 10))])
 def test_whatever_happens_it_comes_to_rest_with_one_view(first: int) -> None:
     for seed in range(first, first + 10):
         rng = random.Random(seed)

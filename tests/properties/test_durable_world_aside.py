@@ -15,6 +15,7 @@ from cluster.client.protocol import ClientProtocol
 from cluster.client.requests import Request
 from tests.properties import test_durable_world
 from tests.properties.test_durable_world import Subscriber, World
+from tests.selection import seeds
 
 SEEDS = 40
 
@@ -96,7 +97,7 @@ def played(seed: int) -> Doubtful:
     return world
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", seeds(12, SEEDS))
 def test_a_random_history(seed: int) -> None:
     played(seed)
 

@@ -11,6 +11,7 @@ from cluster.messages import MATCHER
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, fail_over, group_moves, moved_groups
 from cluster.wire.columns import u16
+from tests.selection import seeds
 from tests.unit.views import fewest_moves, grid_view, group_holders, member
 
 
@@ -37,7 +38,7 @@ def check_moves(before, after):
     assert all(before.holds(source, group) for group, source, _ in moves)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(4, 12))
 def test_any_history_reaches_an_even_grid_of_like_copies(seed):
     rng = random.Random(seed)
     view = grid_view([[0, 1], [2, 3]])

@@ -12,6 +12,7 @@ import pytest
 from bench.common.numpy_scan import NumpyScan
 from cluster.index import DecodedBatch, Hits, Index, Scan, layout
 from cluster.language.normal import Conjunction, Interval, NormalForm, Pattern
+from tests.selection import seeds
 
 NAMES = ("a", "b", "c", "d", "e", "f", "g")
 Publication = dict[str, bool | int | float | str | None]
@@ -82,7 +83,7 @@ def assert_same(index: Index, other: Engine, batch: DecodedBatch) -> int:
     return len(found)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(3, 6))
 def test_groups_equal_the_oracle_under_changes(seed: int) -> None:
     rng = random.Random(f"groups {seed}")
     index, scan = Index(), Scan()

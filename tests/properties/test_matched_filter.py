@@ -11,6 +11,7 @@ from cluster.language.filter import Filter, parse
 from cluster.output.rows import attributes_of, table_of
 from cluster.spark.evaluate import true_rows
 from tests.properties.test_language import filters, near_values, random_attributes
+from tests.selection import seeds
 from tests.spark.rows import make_row
 
 Attributes = dict[str, bool | int | float | str | None]
@@ -27,7 +28,7 @@ def agree(filter: Filter, batch: pa.RecordBatch, all_attributes: list[Attributes
         assert matched is filter.matches(attributes), f"{filter} on {attributes}"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(2, 6))
 def test_equal_to_the_oracle(seed: int) -> None:
     rng = random.Random(f"rows-{seed}")
     for filter in filters(seed, 150, levels=1 + seed % 3):

@@ -24,6 +24,7 @@ from cluster.output.tidying import TidySettings
 from cluster.output.verify import verify
 from cluster.output.write_ahead import read_marks
 from tests.properties.disks import Disk
+from tests.selection import slow
 
 DAY_US = 86_400_000_000
 START_US = 1_500_000_000_000_000 // DAY_US * DAY_US - 5_000_000  # a few seconds before midnight
@@ -168,9 +169,9 @@ def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decoding.pq, "ParquetFile", Opened)
 
 
-def deaths(seed: int) -> Iterator[tuple[Disk, Story]]:
+def deaths(seed: int, step: int) -> Iterator[tuple[Disk, Story]]:
     """Yield the disk as it is before each operation of the story, as if the process had died there (of a write, in
-    the middle), and what had been done until then."""
+    the middle), and what had been done until then. Only every `step`-th operation is yielded."""
     disk, story = begun(seed)
     states: deque[tuple[Disk, Story]] = deque()
 
@@ -181,8 +182,10 @@ def deaths(seed: int) -> Iterator[tuple[Disk, Story]]:
     disk.before = keep
     story.go_on(disk, OPERATIONS)
     assert len(states) == OPERATIONS
-    while states:
-        yield states.popleft()
+    for number in range(OPERATIONS):
+        state = states.popleft()
+        if number % step == 0:
+            yield state
 
 
 def test_the_trace_does_everything() -> None:
@@ -197,9 +200,10 @@ def test_the_trace_does_everything() -> None:
 
 
 @pytest.mark.usefixtures("quick_segments")
-def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing() -> None:
+@pytest.mark.parametrize("step", [7, slow(1)])
+def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: int) -> None:
     """Everything whose append has returned is there once; of the last append a part, or nothing."""
-    for disk, story in deaths(1):
+    for disk, story in deaths(1, step):
         disk.restart()
         rows = after(disk, story)
         assert rows == story.written[: len(rows)], disk.operations
@@ -209,8 +213,9 @@ def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing() -> Non
 
 
 @pytest.mark.usefixtures("quick_segments")
-def test_a_machine_that_dies_at_any_operation_keeps_what_was_stored() -> None:
-    for disk, story in deaths(1):
+@pytest.mark.parametrize("step", [7, slow(1)])
+def test_a_machine_that_dies_at_any_operation_keeps_what_was_stored(step: int) -> None:
+    for disk, story in deaths(1, step):
         disk.power_cut(random.Random(disk.operations))
         rows = after(disk, story, story.stored)
         assert rows == story.written[: len(rows)], disk.operations
@@ -319,12 +324,13 @@ def served(disk: Disk) -> list[tuple[str, int]]:
 
 
 @pytest.mark.parametrize("kind", ["date=", "manifest-"])
-def test_each_flipped_bit_is_detected_and_never_served(kind: str) -> None:
+@pytest.mark.parametrize("flips", [100, slow(500)])
+def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) -> None:
     disk, written = sealed(7)
     rng = random.Random(8)
     paths = [path for path in disk.files if kind in path]
     assert paths
-    for _ in range(500):
+    for _ in range(flips):
         twin = disk.copy()
         node = twin.files[rng.choice(paths)]
         bit = rng.randrange(8 * len(node.data))

@@ -5,9 +5,8 @@ The command goes further; how far is in its output.
 
 import pytest
 
+from tests.selection import slow
 from tests.sim.exhaustive import SCOPES, explore
-
-EXECUTIONS = 100
 
 CATCHES = {
     "copy-ends-at-the-first-mark": ("small-unsubscribe", 1_000),
@@ -22,13 +21,14 @@ CATCHES = {
 
 
 @pytest.mark.parametrize("scope", SCOPES)
-def test_nothing_is_wrong(scope: str) -> None:
-    outcome = explore(scope, EXECUTIONS)
+@pytest.mark.parametrize("executions", [30, slow(100)])
+def test_nothing_is_wrong(scope: str, executions: int) -> None:
+    outcome = explore(scope, executions)
     assert outcome.failure is None, "\n".join([*(outcome.schedule or ()), str(outcome.failure)])
-    assert outcome.executions >= EXECUTIONS or outcome.complete
+    assert outcome.executions >= executions or outcome.complete
 
 
-@pytest.mark.parametrize("mutant", CATCHES)
+@pytest.mark.parametrize("mutant", [name if limit <= 5_000 else slow(name) for name, (_, limit) in CATCHES.items()])
 def test_a_mistake_is_found(mutant: str) -> None:
     scope, limit = CATCHES[mutant]
     outcome = explore(scope, limit, mutant)

@@ -1,23 +1,21 @@
-"""The checker is checked: each way of breaking the protocol is caught within its stated number of seeds.
-
-Those that need more than SEEDS of them, and are not KNOWN, are left out here: KITTIWAKE_MUTANT_SEEDS=300 takes them in,
-in half an hour.
-"""
+"""Tests the checker: each mutant breaks one rule of the protocol, and must be caught within its number of seeds."""
 
 from __future__ import annotations
 
 import csv
-import os
 from pathlib import Path
 
 import pytest
 
+from tests.selection import slow
 from tests.sim.detection import first_catch, is_catch
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.run import play
 from tests.sim.shrink import smallest
+from tests.unit.coordinator import test_recovery
+from tests.unit.exit_point import test_output
 
-SEEDS = int(os.environ.get("KITTIWAKE_MUTANT_SEEDS", "40"))
+SEEDS = 40
 
 KNOWN = {
     "acknowledged-before-replaced": 89,
@@ -85,19 +83,27 @@ KNOWN = {
     "zombie-at-the-exit-point": 7,
     "zombie-at-the-matcher": 21,
 }
-"""Seeds that catch a mutant, as last measured: tried before those from 0, most of which pass and take all the time.
+"""A seed that caught each mutant when last measured. It is tried first, to save time; if it passes, all seeds are."""
 
-Of a mutant that makes some seeds last without end, it is one where that is seen soon. One that does not catch it any
-more costs time and proves nothing less: the others are tried then.
-"""
+COSTLY = {
+    *("acknowledged-too-early", "backlog-not-kept", "copy-ends-at-the-first-mark", "count-instead-of-set"),
+    *("ended-stays-on-disk", "guard-ends-too-early", "let-go-at-once", "let-go-by-the-first", "marks-of-own-slot"),
+    *("no-channel-recording", "nothing-handed-over", "renew-missing", "result-settled-early", "sent-again-in-reverse"),
+    "stored-matches-alone",
+}
+"""Mutants that take seconds to catch, even with few seeds."""
 
 
-def tried() -> list[str]:
-    """Return the mutants that some known seed catches, or few seeds are enough for."""
-    return sorted(name for name, mutant in MUTANTS.items() if name in KNOWN or 0 < mutant.seeds <= SEEDS)
+def cases():
+    """Return each mutant that the simulator catches. Those that take long to catch are marked slow."""
+    return [
+        name if name not in COSTLY and (name in KNOWN or mutant.seeds <= SEEDS) else slow(name)
+        for name, mutant in sorted(MUTANTS.items())
+        if name in KNOWN or mutant.seeds
+    ]
 
 
-@pytest.mark.parametrize("name", tried())
+@pytest.mark.parametrize("name", cases())
 def test_the_mutant_is_caught(name: str) -> None:
     mutant = MUTANTS[name]
     if name in KNOWN:
@@ -108,6 +114,20 @@ def test_the_mutant_is_caught(name: str) -> None:
     assert first_catch(name, mutant.seeds) is not None, f"{mutant.what}: {mutant.seeds} seeds passed"
 
 
+@pytest.mark.parametrize(
+    ("name", "test"),
+    [
+        ("written-late", test_output.test_what_matched_is_written_before_it_is_handed_over),
+        ("looked-up-early", test_output.test_the_output_is_not_read_until_every_exit_point_has_stopped_writing),
+        ("looked-up-early", test_recovery.test_exit_points_that_write_are_asked_to_rebuild_in_the_second_phase),
+    ],
+)
+def test_a_unit_test_catches_the_mutant_that_no_seed_catches(name, test) -> None:
+    test()
+    with applied(name), pytest.raises(AssertionError):
+        test()
+
+
 def test_the_measured_shares_are_of_these_mutants() -> None:
     with Path(__file__).with_name("mutants.csv").open(newline="") as file:
         rows = list(csv.DictReader(file))
@@ -115,11 +135,15 @@ def test_the_measured_shares_are_of_these_mutants() -> None:
     tests = Path(__file__).parents[1]
     missing = [path for row in rows for path in row["held_by"].split() if not (tests / path).is_file()]
     assert not missing
+    unguarded = [row["mutant"] for row in rows if not (row["held_by"] or MUTANTS[row["mutant"]].seeds)]
+    assert not unguarded, "neither a seed nor a test catches these mutants"
 
 
-def test_a_mutant_is_gone_afterwards() -> None:
-    with applied("drops-untold"):
-        pass
+def test_every_mutant_can_be_applied_and_is_gone_afterwards() -> None:
+    """Mutants patch by name, so this detects a renamed target of a slow mutant."""
+    for name in MUTANTS:
+        with applied(name):
+            pass
     assert play(0).failure is None
 
 

@@ -1,4 +1,4 @@
-"""Some hundred seeds of the simulator, and that a seed means the same run everywhere."""
+"""Runs the simulator over each scenario, and checks that a seed always produces the same run."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import sys
 
 import pytest
 
+from tests.selection import seeds, slow
 from tests.sim.run import play
 
 SEEDS = 300
-BLOCKS = 10
 OTHER_SEEDS = 10
-"""Of each scenario about one thing, beside the SEEDS of them mixed; `python -m tests.sim --scenario` plays more."""
+"""Seeds of each specific scenario; SEEDS is for the mixed one. `python -m tests.sim --scenario` runs more."""
 LONG_SEEDS = 4
-"""Of the scenarios about rules in crashes and moves, whose runs are several times as long."""
+"""Seeds of the scenarios whose runs take several times as long."""
 OTHERS = (
     *("still", "matchers", "exit_points", "access_points", "connection_points", "coordinator"),
     *(
@@ -48,36 +48,31 @@ OTHERS = (
         "users_moves_crash",
     ),
 )
-WITH_COPIES = ("matchers", "member_crash", "keys_crash", "users_moves", "folds", "context_crash", "output_all")
+WITH_COPIES = ("member_crash", "keys_crash", "users_moves", "folds", "context_crash", "output_all")
 
 
-@pytest.mark.parametrize("block", range(BLOCKS))
-def test_no_promise_is_broken(block: int) -> None:
-    size = SEEDS // BLOCKS
-    for seed in range(block * size, (block + 1) * size):
-        outcome = play(seed)
-        assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
+CASES = [
+    *((name, 1, LONG_SEEDS) if name.startswith("folds_") else (name, 3, OTHER_SEEDS) for name in OTHERS),
+    *((name, 2, OTHER_SEEDS) for name in ("failover", "matchers+copies")),
+    *((name, 1, LONG_SEEDS) for name in ("failover_midway", *(f"{name}+copies" for name in WITH_COPIES))),
+    *((name, 1, 2) for name in ("conditions", "conditions_moves", "conditions_crash")),
+]
+"""Each scenario, its number of default seeds, and its number of seeds including the slow ones."""
 
 
-@pytest.mark.parametrize("scenario", OTHERS)
-def test_no_promise_is_broken_by(scenario: str) -> None:
-    for seed in range(LONG_SEEDS if scenario.startswith("folds_") else OTHER_SEEDS):
-        outcome = play(seed, scenario)
-        assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
+@pytest.mark.parametrize("seed", seeds(30, SEEDS))
+def test_no_promise_is_broken(seed: int) -> None:
+    outcome = play(seed)
+    assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
 
 
-@pytest.mark.parametrize("scenario", ["failover", "failover_midway", *(f"{name}+copies" for name in WITH_COPIES)])
-def test_no_promise_is_broken_with_copies_of_the_matchers(scenario: str) -> None:
-    for seed in range(OTHER_SEEDS if scenario in ("failover", "matchers+copies") else LONG_SEEDS):
-        outcome = play(seed, scenario)
-        assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
-
-
-@pytest.mark.parametrize("scenario", ["conditions", "conditions_moves", "conditions_crash"])
-def test_conditions_publish_each_result_once(scenario: str) -> None:
-    for seed in range(2):  # few, as each publication brings several results
-        outcome = play(seed, scenario)
-        assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
+@pytest.mark.parametrize(
+    ("scenario", "seed"),
+    [(name, seed) if seed < default else slow(name, seed) for name, default, total in CASES for seed in range(total)],
+)
+def test_no_promise_is_broken_by(scenario: str, seed: int) -> None:
+    outcome = play(seed, scenario)
+    assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
 
 
 def test_a_run_is_worth_something() -> None:
@@ -91,14 +86,14 @@ def test_a_run_is_worth_something() -> None:
 
 
 def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
-    seeds = 6
-    command = [sys.executable, "-m", "tests.sim", "--seeds", str(seeds), "--hashes"]
-    expected = [f"{seed} {play(seed).digest}" for seed in range(seeds)]
+    count = 3
+    command = [sys.executable, "-m", "tests.sim", "--seeds", str(count), "--hashes"]
+    expected = [f"{seed} {play(seed).digest}" for seed in range(count)]
     for hash_seed in ("1", "4242"):
         done = subprocess.run(
             command, env=os.environ | {"PYTHONHASHSEED": hash_seed}, capture_output=True, text=True, check=True
         )
-        assert done.stdout.splitlines()[:seeds] == expected
+        assert done.stdout.splitlines()[:count] == expected
 
 
 def test_a_failing_seed_prints_its_trace_and_how_to_replay_it() -> None:

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
+import pytest
 from pyspark.sql import SparkSession
 
 from bench.spark import command as bench
 
 
+@pytest.mark.slow
 def test_it_measures_and_counts(spark: SparkSession, tmp_path: Path) -> None:
     small = ["--rows", "1500", "--slots", "2", "--repeats", "1", "--trigger-s", "1", "--warm-up-s", "0"]
     live = ["--stream-rate", "300", "--stream-s", "4", "--write-s", "0"]

@@ -8,14 +8,16 @@ import pytest
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
+from tests.selection import slow
 from tests.spark import kills
 from tests.spark.query import finish, start
 from tests.spark.rows import append, compact, expire, readings
 
 
-def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path) -> None:
-    outcome = kills.run(spark, tmp_path, kills=3, seed=21)
-    assert outcome.at == ["writing", "in_sink", "planned"]
+@pytest.mark.parametrize("count", [1, slow(3)])
+def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path, count: int) -> None:
+    outcome = kills.run(spark, tmp_path, kills=count, seed=21)
+    assert outcome.at == ["writing", "in_sink", "planned"][:count]
     assert outcome.rows > 500
     assert (outcome.lost, outcome.doubled) == (0, 0)
 
