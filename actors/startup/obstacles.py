@@ -93,7 +93,7 @@ def _check_certificate(config: Config) -> None:
 def _check_payloads(config: Config) -> None:
     """Raise ConfigError if `mqtt.payloads` is invalid."""
     if config.mqtt.payloads:
-        from cluster.connection_point.mqtt.mqtt_clients import payload_reader  # slow to import
+        from cluster.connection_point.mqtt.payload_rules import payload_reader  # slow to import
 
         try:
             payload_reader(config)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import TURN_US, Connection, Refusal
+from cluster.connection_point.records import TURN_US, Connection, Refusal, Session
 from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
-from cluster.messages import CloseClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
 from cluster.wire.results import KEY_PREFIX
@@ -30,13 +29,12 @@ class ClientRequests:
         self._membership = parts.membership
         self._table = parts.table
         self._out = parts.out
+        self._intake = parts.publication_intake
 
     def must_wait(self, connection: Connection, frame: frames.ClientFrame) -> bool:
         """Tell whether the frame has to wait: too much of its kind is underway, or there is a recovery, or the session
         is moving to another connection point, during which its subscriptions must not change."""
         parts = self._parts
-        if isinstance(frame, frames.Publish):
-            return self._membership.recovering or not parts.journal.has(connection.publishes_after)
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
@@ -66,36 +64,49 @@ class ClientRequests:
         """Tell whether the frame that has to wait does so for the budget of filters, or for their worker."""
         return self._parts.filter_work.holds(connection.number) or self._parts.filter_parsing.holds(connection.number)
 
-    def handle(self, connection: Connection, frame: frames.ClientFrame, now_us: int) -> None:
-        """Do what the client asks for. Raises Refusal."""
-        parts, session = self._parts, connection.session
+    def handle(self, connection: Connection, frame: frames.ClientFrame) -> bool:
+        """Handle a frame. Return False, having done nothing, if it must wait. Raises Refusal."""
+        session = connection.session
         if session is None:
             if not isinstance(frame, frames.Hello):
                 raise Refusal("malformed", f"{type(frame).__name__} before Hello")
-            parts.login.hello(connection, frame)
-            return
+            self._parts.login.hello(connection, frame)
+        elif type(frame) is frames.Publish:  # Publish and Consumed are hot, and class patterns are slow
+            after = connection.publishes_after
+            if self._membership.recovering or (after and not self._parts.journal.has(after)):
+                return False
+            connection.allowance -= PUBLISH_US
+            if frame.valid_for_ms or not session.permission.unrestricted_publish:
+                connection.allowance -= _extra_cost_us(session, frame)
+            if not connection.is_mqtt:  # the broker builds an MQTT client's frames itself
+                self._intake.validate(session, frame)
+            self._intake.publish(session, frame, connection.now_us)
+        elif type(frame) is frames.Consumed:
+            self._consumed(session, frame.count)
+        elif self.must_wait(connection, frame):
+            return False
+        else:
+            self._request(connection, session, frame)
+        return True
+
+    def _consumed(self, session: Session, count: int) -> None:
+        queue = session.queue
+        unsettled = 0 if session.stalled_ms is None else queue.unsettled
+        if not queue.consume(count):
+            raise Refusal("malformed", f"Consumed({count}) is out of range of the notifications sent")
+        if unsettled and queue.unsettled < unsettled:
+            session.stalled_ms = None
+        is_busy = queue.queued or session.subscriptions.serving or session.holds or session.folds
+        if is_busy or session.durable is not None:
+            self._table.touched[session.key & SESSION_MASK] = session
+
+    def _request(self, connection: Connection, session: Session, frame: frames.ClientFrame) -> None:
+        parts = self._parts
         match frame:
-            case frames.Publish():
-                connection.allowance -= PUBLISH_US
-                if not session.permission.unrestricted_publish:
-                    connection.allowance -= PERMIT_US * len(frame.lengths) // 4
-                    if connection.is_mqtt:
-                        connection.allowance -= BIND_US * len(frame.lengths) // 4
-                        connection.allowance -= len(frame.payload) // BIND_BYTES_PER_US
-                if frame.valid_for_ms:
-                    connection.allowance -= KEEP_US * len(frame.lengths) // 4
-                parts.publication_intake.publish(session, frame, now_us)
             case frames.Settle():
                 parts.durable_sessions.settle(session, frame)
             case frames.SetAside():
                 connection.allowance -= CHANGE_US + MOVE_US * parts.durable_sessions.set_aside(session, frame)
-            case frames.Consumed(count):
-                before = session.queue.unsettled
-                if not session.queue.consume(count):
-                    raise Refusal("malformed", f"Consumed({count}) is out of range of the notifications sent")
-                if session.queue.unsettled < before:
-                    session.stalled_ms = None
-                self._table.touched[session.key & SESSION_MASK] = session
             case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):
                 connection.allowance -= CHANGE_US
             case frames.Subscribe():
@@ -140,7 +151,7 @@ class ClientRequests:
                 parts.connections.forget(connection)
                 if end_session and session.durable is not None:
                     parts.durable_sessions.end(session)
-                self._out.append(CloseClient(connection.number))
+                connection.endpoint.close()
             case frames.MoveOver(is_whole):
                 parts.fold_moves.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):
@@ -149,3 +160,14 @@ class ClientRequests:
                 parts.client_departure.see_emptied()
             case frames.Hello():
                 raise Refusal("malformed", "a second Hello")
+
+
+def _extra_cost_us(session: Session, frame: frames.Publish) -> int:
+    """Return the cost of applying the user's role to a frame's publications, and of keeping them as valid."""
+    count = len(frame.lengths) // 4
+    cost = KEEP_US * count if frame.valid_for_ms else 0
+    if not session.permission.unrestricted_publish:
+        cost += PERMIT_US * count
+        if session.publications.is_mqtt:
+            cost += BIND_US * count + len(frame.payload) // BIND_BYTES_PER_US
+    return cost

@@ -17,12 +17,17 @@ Order: publications and subscription changes of a client go to one access point,
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
+from cluster.connection_point.clients.sdk_endpoint import SdkEndpoint
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.session_totals import SessionTotals
+from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients
+from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection
@@ -84,18 +89,19 @@ class ConnectionPoint:
             parts.changes,
             parts.validity,
         )
+        self._sockets = parts.connections.sockets
         self._mqtt = MqttClients(
+            config,
             parts.clock,
-            parts.membership,
-            parts.table,
             parts.out,
             parts.gate,
-            config,
-            parts.connections.connected,
-            self._turns.take,
-            self._turns.closed,
-            self._turn,
-            self.gauges,
+            parts.payloads,
+            parts.connections,
+            self._turns,
+            ForwardedClients(parts.membership, parts.out, parts.connections, self._turns),
+            SystemTopics(
+                parts.clock, parts.membership, parts.table, parts.out, self.gauges, config.mqtt.sys_interval_s
+            ),
         )
         self._totals = SessionTotals(parts.table.sessions)
         self._conditions = RunningConditions(
@@ -110,7 +116,7 @@ class ConnectionPoint:
             parts.connections,
             parts.login,
             parts.validity,
-            self._turns.take,
+            self._turns,
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(
@@ -124,19 +130,17 @@ class ConnectionPoint:
         parts = self.parts
         match event:
             case ClientBytes():
-                self._mqtt.received([event])
+                self._read((event,))
             case ClientReads(reads):
-                self._mqtt.received(reads)
+                self._read(reads)
             case Received(peer, message):
                 self._peer_messages.take(peer, message)
             case Drained():
                 self._end_round()
             case Tick(now_ms):
                 self._tick(now_ms)
-            case ClientConnected(_, _, _, protocol) if protocol == MQTT:
-                self._mqtt.connected(event, parts.publication_intake)
-            case ClientConnected(number, address, certificate_name):
-                parts.connections.connected(number, address, certificate_name)
+            case ClientConnected():
+                self._connected(event)
             case HandshakeFailed(address, reason):
                 parts.connections.handshake_failed(address, reason)
             case Authenticated():
@@ -144,17 +148,11 @@ class ConnectionPoint:
             case FilterParsed():
                 parts.filter_parsing.parsed(event)
                 self._turns.unpark()
-            case ClientClosed(number):
-                if number in self._mqtt.clients:
-                    self._mqtt.left(number)
-                else:
-                    self._turns.closed(number)
-            case ClientFull(number):
-                parts.connections.full(number, True)
-                self._mqtt.full(number, True)
-            case ClientFree(number):
-                parts.connections.full(number, False)
-                self._mqtt.full(number, False)
+            case ClientClosed(number) if number in self._sockets:
+                self._sockets.pop(number).disconnected()
+            case ClientFull(number) | ClientFree(number) if number in self._sockets:
+                parts.connections.full(number, isinstance(event, ClientFull))
+                self._sockets[number].set_full(isinstance(event, ClientFull))
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
                 parts.condition_requests.ask_again()
@@ -178,18 +176,30 @@ class ConnectionPoint:
                 parts.validity.restore(memory, now_us)
             case _:
                 pass
-        out = self._turn()
-        if self._mqtt.is_busy:
-            out = self._mqtt.carry(out)
+        if self._mqtt.pending or self._mqtt.forwarded.unsent:
+            self._mqtt.flush()
             if type(event) is Drained and (parts.notification_writer.has_more() or self._turns.has_more()):
-                out.append(Again())  # `carry` may have freed credit or queued requests after the round ended
-        return out
+                self._out.append(Again())  # the flush has freed credit or queued requests after the round ended
+        parts.forwarder.send_changes()
+        return self._out.take()
 
-    def _turn(self) -> list[Instruction]:
-        """Return what is to be done so far."""
-        self.parts.forwarder.send_changes()
-        out = self._out.take()
-        return self._conditions.intercept(out) if self._conditions.runners else out
+    def _connected(self, event: ClientConnected) -> None:
+        connections = self.parts.connections
+        endpoint = self._sockets[event.connection] = (
+            self._mqtt.endpoint(event)
+            if event.protocol == MQTT
+            else SdkEndpoint(event, self._clock, self._out, connections, self._turns)
+        )
+        connections.accept(endpoint.connection)
+
+    def _read(self, reads: Iterable[ClientBytes]) -> None:
+        """Pass the reads of one polling round to their endpoints."""
+        sockets, clock = self._sockets, self._clock
+        for number, data, now_us in reads:
+            endpoint = sockets.get(number)
+            if endpoint is not None:  # else the socket is already being closed
+                clock.time_us = now_us
+                endpoint.received(data)
 
     def _end_round(self) -> None:
         parts = self.parts
@@ -254,7 +264,7 @@ class ConnectionPoint:
         parts.fold_moves.tick()
         parts.condition_requests.tick()
         self._conditions.tick()
-        self._mqtt.tick(now_ms)
+        self._mqtt.tick(now_ms, now_ms - former_ms)
         self._totals.tick(now_ms - former_ms)
 
     def _gone(self, connection: Connection) -> None:
@@ -291,10 +301,10 @@ class ConnectionPoint:
     def _publish_will(self, connection: Connection) -> None:
         """Publish what a client has left for its sudden end, if it did not end by itself and its user may still be
         here."""
-        may_publish = self._gate.permission(connection.permission.user, connection.guest) is not None
-        for frame in self._mqtt.farewell(connection) if self._mqtt.clients else ():
-            if may_publish:
-                self._client_requests.handle(connection, frame, self._clock.time_us)
+        frames = connection.endpoint.connection_ended()
+        if frames and self._gate.permission(connection.permission.user, connection.guest) is not None:
+            for frame in frames:
+                self._client_requests.handle(connection, frame)
 
     def gauges(self) -> dict[str, int]:
         """Return the counters, and what is held at the moment."""

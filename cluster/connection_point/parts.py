@@ -23,8 +23,8 @@ from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
-from cluster.connection_point.mqtt.mqtt_clients import payload_reader
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
@@ -69,7 +69,7 @@ class Parts:
         clock = self.clock = Clock()
         membership = self.membership = Membership(slot)
         table = self.table = ClientTable()
-        out = self.out = Output(membership)
+        out = self.out = Output(membership, table)
         counters = self.counters = new_counters()
         gate = self.gate = Gate(key)
         watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
@@ -88,6 +88,7 @@ class Parts:
         resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # From clients to access points.
+        self.payloads = payload_reader(config)
         validity = self.validity = Validity(slot, incarnation, config, out.relay, journal)
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
@@ -101,7 +102,7 @@ class Parts:
             journal,
             validity,
             forwarder,
-            payload_reader(config),
+            self.payloads,
         )
         changes = self.changes = Changes(membership, table, out, incarnation, forwarder)
 

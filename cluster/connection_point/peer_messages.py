@@ -186,7 +186,7 @@ class PeerMessages:
 
     def go_on_reading(self, connection: Connection | None) -> None:
         """Handle what a client has sent while its login was not decided."""
-        if connection is not None and connection.bodies:
+        if connection is not None and connection.backlog:
             self._turns.work(connection)
 
     def _relayed(self, sender: int, content: AboutValid | AboutSession | AboutClient | AboutFigures) -> None:

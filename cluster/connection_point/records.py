@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from cluster.connection_point.clients.endpoint import ClientEndpoint
 from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Outbox, Position
@@ -23,7 +23,6 @@ from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
-from cluster.wire.codec import FrameReader
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -41,7 +40,7 @@ class Connection:
 
     since_ms:   when it was accepted; heard_ms: when something last came. Both on the clock of Tick.
     partial_ms: since when the last frame is incomplete; None if it is complete.
-    bodies:     frames that wait for the client's turn; `Turns._behind` has the connections with such frames.
+    backlog:    frames that wait for the client's turn. An SDK frame stays encoded until then.
     allowance:  microseconds of work left in this round; below 0 if a frame cost more: the next rounds make up for it.
     address, certificate_name: see ClientConnected.
     is_judged:  the login is being judged, or refused and not told yet; frames wait.
@@ -50,7 +49,6 @@ class Connection:
     counted:    the user among whose connections it is counted, though there may be no users meanwhile; "" for none.
     is_renamed: the client id that counts is not the one in its Hello.
     ends_ms:    when the login ends, on the clock of Tick; None for never.
-    begins_anew: an MQTT client that wants nothing of an earlier session: a durable one is to end.
     is_mqtt:    the client speaks MQTT, here or at a connection point that forwards it.
     publishes_after: the journal's portion that must be on disk before the next Publish is taken.
     home:       where the client's durable session lives, if that is another connection point.
@@ -68,12 +66,12 @@ class Connection:
     """
 
     number: int
-    reader: FrameReader
+    endpoint: ClientEndpoint
     since_ms: int
     heard_ms: int
     partial_ms: int | None = None
     session: Session | None = None
-    bodies: deque[bytes] = field(default_factory=deque)
+    backlog: Sequence[frames.ClientFrame | bytes] = ()
     allowance: int = TURN_US
     address: str = ""
     certificate_name: str = ""
@@ -83,7 +81,6 @@ class Connection:
     counted: str = ""
     is_renamed: bool = False
     ends_ms: int | None = None
-    begins_anew: bool = False
     is_mqtt: bool = False
     publishes_after: int = 0
     home: int | None = None
@@ -140,7 +137,6 @@ class ClientPublications:
     settled:           the client is known to have read that everything up to this sequence is acknowledged.
     awaited:           the last publication of which the client is to be told at once.
     is_mqtt:           its publications are made by the broker, of MQTT messages.
-    asks_for_credit:   the client asks when it runs out of credit, so it is seldom told unasked (`direct_intake.py`).
     untold_bytes:      payload that is acknowledged, and the client has not been told.
     told_window, told_window_bytes: the window that the client was last told.
     credit_upto:       the last sequence that any window has allowed.
@@ -163,7 +159,6 @@ class ClientPublications:
     settled: int = 0
     awaited: int = 0
     is_mqtt: bool = False
-    asks_for_credit: bool = False
     untold_bytes: int = 0
     told_window: int = 0
     told_window_bytes: int = 0

@@ -174,11 +174,6 @@ class MqttConnection:
         self._partial_ms: int | None = None
 
     @property
-    def begins_anew(self) -> bool:
-        """Whether the client wants nothing of an earlier session, and does not want this one kept."""
-        return self.hello is not None and not self.keeps
-
-    @property
     def waits_to_publish(self) -> bool:
         """Whether the client is logged in, and packets wait for credit."""
         return self._is_in and bool(self._waiting)
@@ -200,14 +195,11 @@ class MqttConnection:
         self._heard = next_tick
         if link.is_over:
             return True
-        plain = self._is_idle and self._plain.read(data, link.version)
-        if plain and self._publishing.publish_packed(plain[0], plain[1]):
+        was_idle = self._is_idle
+        plain = was_idle and self._plain.read(data, link.version)
+        if plain and self._publishing.in_flight < link_limits.RECEIVE_MAXIMUM and self._publishing.publish(*plain):
             return False
         packets = self._reader.feed(data)
-        if len(packets) == 1 and self._is_idle and not plain and not self._reader.pending:
-            packet = packets[0]
-            if type(packet) is PublishPacket and self._publishing.publish_directly(packet):
-                return False
         for packet in packets:
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
@@ -217,11 +209,12 @@ class MqttConnection:
         if packets or not self._reader.pending:
             self._partial_ms = None
         self._work()
-        return True
+        return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client)
 
     def _work(self) -> None:
         """Handle the packets that wait, as far as that is possible now."""
         waiting, link = self._waiting, self.link
+        first = len(link.to_broker)
         try:
             while waiting and not link.is_over:
                 packet = waiting[0]
@@ -235,19 +228,18 @@ class MqttConnection:
                         self._take_answers()
                         break
                 elif isinstance(packet, SubscribePacket):
-                    self._publishing.flush()
                     if not self._subscribing.subscribe(packet):
                         break
                 elif isinstance(packet, UnsubscribePacket) and self._subscribing.is_full:
                     break
                 else:
-                    self._publishing.flush()
                     self._handle(packet)
                 waiting.popleft()
         except ViolationError as violation:
             self._break(BrokenStream(violation.reason, violation.text))
+        if len(link.to_broker) > first + 1:
+            link.to_broker[first:] = self._publishing.merge(link.to_broker[first:])
         self._is_idle = self._is_in and not self._waiting and not self._reader.pending
-        self._publishing.flush()
         self._exchanges.tell()
 
     def _take_answers(self) -> None:
@@ -262,7 +254,6 @@ class MqttConnection:
     def _break(self, broken: BrokenStream) -> None:
         """End the connection, as the client broke the protocol."""
         link = self.link
-        self._publishing.flush()
         if self._is_in:
             link.end(broken.reason)
         else:
@@ -390,7 +381,10 @@ class MqttConnection:
             self.link.end(Reason.USE_ANOTHER_SERVER, "this connection point is about to leave")
         elif isinstance(frame, Bye):
             self._bye(frame)
-        self._work()
+        if self._is_idle:
+            self._exchanges.tell()
+        else:
+            self._work()
 
     def _see_welcomed(self) -> None:
         """Let the client in, if all that its session holds is known and read."""

@@ -246,9 +246,7 @@ class Exchanges:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:
             self._consumed += len(done)
-            link = self._link
-            if link.direct is None or link.to_broker or not link.direct.consumed(self._consumed):
-                link.to_broker.append(Consumed(self._consumed))
+            self._link.to_broker.append(Consumed(self._consumed))
         while self._freed:
             self._note(self._freed.pop(), None)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 import msgspec
 
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
@@ -51,35 +49,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return max(min(PACKET_BYTES, self.publication_bytes * 3 // 4), 1024)
 
 
-class DirectPath(Protocol):
-    """Takes the most frequent frames at less cost than `Link.to_broker`; see `connection_point/direct_intake.py`."""
-
-    def publish(
-        self, sequence: int, data: bytes, is_awaited: bool, validity: tuple[int, str] | None, now_us: int
-    ) -> bool:
-        """Take a packed publication; return False if that is not possible at the moment.
-
-        is_awaited: the client waits for the acknowledgement.
-        validity: milliseconds and replacing key, if it is retained.
-        """
-        ...
-
-    def consumed(self, count: int) -> bool:
-        """Take the count of a Consumed frame; return False if that is not possible at the moment."""
-        ...
-
-    def ask_for_credit(self) -> None:
-        """Have acknowledgements sent; of those that no client waits for, few are sent unasked."""
-        ...
-
-
 class Link:
     """One client's link.
 
     version:   of MQTT. client_id: under which others know the client.
     now_us:    microseconds since 1970.
     to_broker: frames for the connection point; to_client: bytes for the client. Whoever carries them takes them out.
-    direct:    takes some frames in place of to_broker; None where there is no such path.
     is_over:   the translation has ended the connection; nothing more is read or written.
     limit:     the longest packet that the client takes; 0 for any.
     explains:  the client wants to know in words what was wrong.
@@ -93,7 +68,6 @@ class Link:
         self.now_us = 0
         self.to_broker: list[ClientFrame] = []
         self.to_client: list[bytes] = []
-        self.direct: DirectPath | None = None
         self.is_over = False
         self.limit = 0
         self.explains = True

@@ -40,6 +40,8 @@ TEXT_BYTES = 256
 _INTEGER_LOWEST, _INTEGER_END = -(2**63), 2**64
 _KNOWN_TOPICS = 50_000
 _KNOWN_TOPIC_LENGTH = 256
+_JSON_STARTS = b'{["-0123456789tfn \t\r\n'
+"""The bytes that JSON can start with. Checking them is much cheaper than a failed parse."""
 _BACKSLASH = ord("\\")
 _PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")
 
@@ -143,7 +145,8 @@ class PayloadReader:
         if found is None:
             found = self._read(payload, meaning, room)
         # Last, so that no payload can pretend another topic.
-        found |= meaning.attributes
+        if meaning.attributes:
+            found |= meaning.attributes
         found["topic"] = topic
         return found
 
@@ -164,7 +167,7 @@ class PayloadReader:
         """Return the attributes of any payload, at most `room` of them."""
         found: dict[str, Value] = {}
         try:
-            content: Any = self._decode(payload)
+            content: Any = self._decode(payload) if payload[:1] in _JSON_STARTS else _short_text(payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             content = _short_text(payload)
         for name in meaning.root:

@@ -6,10 +6,10 @@ that `delivering.py` and `exchanges.py` would make, in a fraction of the time; a
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Sequence
-from typing import Final, TypedDict
+from functools import lru_cache
+from typing import Final, TypedDict, cast
 
 import msgspec
 
@@ -40,8 +40,7 @@ _FIRST_BYTES = {
 }
 """By a subscription's options: how a content begins -> the first byte of its packet."""
 
-_is_usual_topic = re.compile(r"[%-*,-~][ !%-*,-~]*").fullmatch
-"""Printable ASCII without wildcards and $."""
+_CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack
 _ARRAY = 0xDD
 _short_head = struct.Struct(">BBH").pack
@@ -59,7 +58,7 @@ class _PacketForm(msgspec.Struct, gc=False):
     first_bytes: dict[str, int]
     topic_filter: str = ""
     prefix: str = ""
-    echo: str = ""
+    echo: bytes = b""
     properties: bytes = b""
 
 
@@ -82,10 +81,11 @@ def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribi
             and type(text) is str
             and type(topic) is str
             and (first := form.first_bytes.get(text[:2]))
-            and (_is_usual_topic(topic) or (is_topic(topic) and topic[0] != "$"))
+            and len(topic) <= _CACHED_TOPIC_LENGTH
+            and (name := _encoded_topic(topic))
             and (topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
         ):
-            name = (form.echo + topic).encode()
+            name = form.echo + name
             body = name + form.properties + text[2:].encode()
             size = len(body) + 2
             if size <= longest:
@@ -97,14 +97,23 @@ def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribi
     return packets
 
 
+@lru_cache(maxsize=1 << 15)
+def _encoded_topic(topic: str) -> bytes:
+    """Return a topic's UTF-8 bytes, or no bytes if it is invalid or starts with `$`."""
+    return topic.encode() if is_topic(topic) and topic[0] != "$" else b""
+
+
 def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
     held = subscribing.by_number.get(number)
     if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
         return _PacketForm({})
+    if held.plain_form is not None:
+        return cast(_PacketForm, held.plain_form)
     properties = b"\0" if version == 5 else b""
     if properties and held.identifier:
         properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
     topics = held.asked.topic_filter
     prefix = topics[:-1] if topics[-1] == "#" else "#"  # no topic begins with a wildcard
     first_bytes = _FIRST_BYTES[held.options.qos > 0, held.options.retain_as_published]
-    return _PacketForm(first_bytes, topics, prefix, held.asked.echo, properties)
+    form = held.plain_form = _PacketForm(first_bytes, topics, prefix, held.asked.echo.encode(), properties)
+    return form

@@ -10,11 +10,12 @@ from __future__ import annotations
 import msgspec
 
 from cluster.mqtt.link import Settings
+from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.wire.content import CONTENT, PLAIN_HEADS
 
-DIRECT_BYTES = 2048
+PLAIN_PACKET_BYTES = 2048
 """The longest payload that takes the direct path, on which a client does not wait for its turn."""
 
 _HEADS = {0x30 | qos << 1: head for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2 and not retain}
@@ -33,10 +34,10 @@ class PlainReader:
         self._topics = topics.names
         self._payloads = payloads
         self._publication_bytes = settings.publication_bytes
-        longest = min(DIRECT_BYTES, settings.packet_bytes, settings.string_bytes // 4)
+        longest = min(PLAIN_PACKET_BYTES, settings.packet_bytes, settings.string_bytes // 4)
         self._packet_bytes = longest if settings.attributes > 1 else 0
 
-    def read(self, data: bytes, version: int) -> tuple[bytes, int] | None:
+    def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
         """Return the publication and its packet identifier, 0 with QoS 0; None if `data` is no plain PUBLISH."""
         try:
             head, size, at = _HEADS[data[0]], data[1], 2
@@ -62,4 +63,6 @@ class PlainReader:
         if not payload or topic[0] == "$":
             return None
         packed = _encode({CONTENT: content, **self._payloads.attributes(topic, payload, 1)})
-        return (packed, packet_id) if len(packed) <= self._publication_bytes else None
+        if len(packed) > self._publication_bytes:
+            return None
+        return PublishPacket(topic, payload, 1 if packet_id else 0, False, False, packet_id), packed

@@ -11,6 +11,7 @@ connection point.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from hashlib import sha256
 
 import msgspec
@@ -27,7 +28,6 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import DIRECT_BYTES
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.wire.content import Content, content_attributes, payload_attributes
@@ -46,10 +46,12 @@ from cluster.wire.frames import (
 from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
 
 _encode = msgspec.msgpack.Encoder().encode
+_pack_length = struct.Struct("<I").pack
 
 DIGEST_PREFIX = "topic:"
 """Begins the replacing key of a topic that is too long to be one."""
 
+_NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
 _BROKERS_OWN = ("$SYS/", "$share/")
 _REFUSED = Reason.NOT_AUTHORIZED, ""
@@ -71,7 +73,6 @@ class _Unanswered(msgspec.Struct, gc=False):
     """
 
     sequence: int
-    size: int
     packet_id: int
     qos: int
     clearing: int = 0
@@ -104,15 +105,11 @@ class Publishing:
         self._outcomes: dict[int, tuple[Reason, str]] = {}
         self._clearing: set[int] = set()
         self._underway_bytes = 0
-        self._unlisted_upto = self._unlisted_bytes = 0
+        self._sizes: list[int] = []
         self._to_be_released: dict[int, bool] = {}
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
-        self._numbered = 0
-        self._batch: list[bytes] = []
-        self._batch_keys: list[str] = []
-        self._batch_kind = (ACKNOWLEDGE_NONE, 0)
-        self._batch_bytes = 0
+        self.in_flight = 0
         self._packed: tuple[PublishPacket, bytes] | None = None
         self._will: tuple[PublishPacket, bytes] | None = None
 
@@ -121,113 +118,82 @@ class Publishing:
         self._window_upto = max(self._window_upto, upto + window)
         self._window_bytes = window_bytes
 
-    def publish(self, packet: PublishPacket) -> bool:
-        """Publish; return False if that has to wait, and nothing was done. Raises ViolationError."""
+    def publish(self, packet: PublishPacket, data: bytes = b"") -> bool:
+        """Emit the Publish frame for a packet. Return False, having changed nothing, if it must wait.
+
+        Args:
+            data: The encoded publication, if the caller already has it.
+
+        Raises:
+            ViolationError: The packet is too large, or exceeds the Receive Maximum.
+        """
+        qos = packet.qos
         if self._repeating is not None:
             return False
-        if packet.qos == 2 and packet.packet_id in self._to_be_released:
+        if qos == 2 and packet.packet_id in self._to_be_released:
             if self._to_be_released[packet.packet_id]:
                 self._link.write(PubrecPacket(packet.packet_id))
             return True
-        if packet.topic.startswith(_BROKERS_OWN):
-            self._count(packet)
-            self._unanswered.append(_Unanswered(0, 0, packet.packet_id, packet.qos, refused=True))
+        if packet.topic[0] == "$" and packet.topic.startswith(_BROKERS_OWN):
+            self._await_answer(packet, 0, refused=True)
             self._answer()
             return True
-        if self._packed is None or self._packed[0] is not packet:
-            if packet.qos and self._link.version == 5 and self._numbered >= RECEIVE_MAXIMUM:
-                text = f"{RECEIVE_MAXIMUM} publications may be underway"
-                raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, text)
-            self._packed = packet, self._pack(packet)
-        data = self._packed[1]
-        receipts = self.receipts if packet.qos == 2 else None
+        if self._packed is not None and self._packed[0] is packet:
+            data, self._packed = self._packed[1], None
+        elif qos and self.in_flight >= RECEIVE_MAXIMUM and self._link.version == 5:
+            raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, f"more than {RECEIVE_MAXIMUM} messages are in flight")
+        data = data or self._pack(packet)
+        receipts = self.receipts if qos == 2 else None
         if receipts is not None and (earlier := receipts.find(packet)) is not None:
             self._repeat(packet, data, earlier, receipts)
             return True
-        if not self._has_credit(len(data)):
-            if self._link.direct is not None:
-                self._link.direct.ask_for_credit()
+        # The last publication may overshoot the byte window. So the connection point can see when the client is out of
+        # credit without knowing the size of its next publication.
+        if self._next > self._window_upto or 0 < self._underway_bytes >= self._window_bytes:
+            self._packed = packet, data
             return False
-        self._packed = None
         if receipts is not None:
             receipts.add(packet, self._next)
             receipts.await_acknowledgement(packet)
-        clearing = 0
-        valid_ms, key = _validity(packet)
-        if packet.retain and not packet.payload:
-            self.flush()
-            clearing = self._link.new_request()
-            self._clearing.add(clearing)
-            self._link.to_broker.append(Unpublish(clearing, None, 0, key))
-        kind = (ACKNOWLEDGE_MATCHED if packet.qos else ACKNOWLEDGE_NONE), valid_ms
-        if (
-            kind != self._batch_kind
-            or len(self._batch) >= self._settings.publications_per_frame
-            or self._batch_bytes + len(data) > self._settings.publication_bytes
-        ):
-            self.flush()
-        self._batch_kind = kind
-        self._batch.append(data)
-        self._batch_bytes += len(data)
-        if valid_ms:
-            self._batch_keys.append(key)
-        self._unanswered.append(_Unanswered(self._next, len(data), packet.packet_id, packet.qos, clearing))
+        valid_ms, keys, clearing = 0, _NO_KEYS, 0
+        if packet.retain:
+            valid_ms, key = _validity(packet)
+            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key))
+        level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
+        self._link.to_broker.append(Publish(self._next, level, _pack_length(size), data, valid_ms, 0, keys))
+        if qos:
+            self._await_answer(packet, self._next, clearing)
         self._next += 1
-        self._underway_bytes += len(data)
-        self._count(packet)
+        self._sizes.append(size)
+        self._underway_bytes += size
         return True
+
+    def _clear(self, key: str) -> int:
+        """Request the removal of a retained message, and return the request's number."""
+        request = self._link.new_request()
+        self._clearing.add(request)
+        self._link.to_broker.append(Unpublish(request, None, 0, key))
+        return request
+
+    def _await_answer(self, packet: PublishPacket, sequence: int, clearing: int = 0, *, refused: bool = False) -> None:
+        if packet.qos:
+            self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refused))
+            self.in_flight += 1
+        if packet.qos == 2:
+            self._to_be_released[packet.packet_id] = False
 
     def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
         """Publish a QoS 2 message of an earlier connection again; only answer it if it is known to have arrived."""
-        self._count(packet)
         if earlier.is_acknowledged:
-            self._unanswered.append(_Unanswered(0, 0, packet.packet_id, packet.qos))
+            self._await_answer(packet, 0)
             self._answer()
             return
-        self.flush()
+        self.in_flight += 1
+        self._to_be_released[packet.packet_id] = False
         self._repeating = self._link.new_request(), packet.packet_id
         again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
         self._link.to_broker.append(PublishAgain(self._repeating[0], again))
         receipts.await_acknowledgement(packet)
-
-    def publish_directly(self, packet: PublishPacket) -> bool:
-        """Publish an ordinary reading by the direct path; return False if nothing was done, and it needs `publish`."""
-        if packet.qos == 2 or not 0 < len(packet.payload) <= DIRECT_BYTES or packet.topic[0] == "$":
-            return False
-        try:
-            data = self._pack(packet)
-        except ViolationError:
-            return False
-        return self.publish_packed(data, packet.packet_id, _validity(packet) if packet.retain else None)
-
-    def publish_packed(self, data: bytes, packet_id: int, validity: tuple[int, str] | None = None) -> bool:
-        """Like `publish_directly`, for a packed publication. packet_id: 0 with QoS 0. validity: of a retained one."""
-        link, sequence, size = self._link, self._next, len(data)
-        if link.direct is None or link.to_broker or self._numbered >= RECEIVE_MAXIMUM or self._repeating is not None:
-            return False
-        if not self._has_credit(size) or not link.direct.publish(sequence, data, packet_id > 0, validity, link.now_us):
-            return False
-        self._next = sequence + 1
-        self._underway_bytes += size
-        if packet_id:
-            self._unanswered.append(_Unanswered(sequence, size, packet_id, 1))
-            self._numbered += 1
-        else:
-            self._unlisted_upto = sequence
-            self._unlisted_bytes += size
-        return True
-
-    def _has_credit(self, size: int) -> bool:
-        """Return whether a publication of this size may be sent."""
-        underway = self._underway_bytes
-        return self._next <= self._window_upto and (not underway or underway + size <= self._window_bytes)
-
-    def _count(self, packet: PublishPacket) -> None:
-        """Take note of a packet identifier that is in use."""
-        if packet.qos:
-            self._numbered += 1
-        if packet.qos == 2:
-            self._to_be_released[packet.packet_id] = False
 
     def _pack(self, packet: PublishPacket) -> bytes:
         """Return the publication: its content, and the attributes as far as there is room."""
@@ -245,32 +211,42 @@ class Publishing:
                 return data
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
-    def flush(self) -> None:
-        """Hand over what was gathered for one frame."""
-        if not self._batch:
-            return
-        batch, keys = self._batch, self._batch_keys
-        lengths = struct.pack(f"<{len(batch)}I", *map(len, batch))
-        acknowledge, valid_ms = self._batch_kind
-        first = self._next - len(batch)
-        self._link.to_broker.append(Publish(first, acknowledge, lengths, b"".join(batch), valid_ms, 0, keys))
-        self._batch, self._batch_keys, self._batch_bytes = [], [], 0
+    def merge(self, frames: list[ClientFrame]) -> Iterator[ClientFrame]:
+        """Yield the frames, with adjacent single publications of the same kind merged up to the frame limits."""
+        batch: list[Publish] = []
+        size = 0
+        for frame in frames:
+            if batch and (
+                type(frame) is not Publish
+                or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)
+                or len(batch) >= self._settings.publications_per_frame
+                or size + len(frame.payload) > self._settings.publication_bytes
+            ):
+                yield _merged(batch)
+                batch, size = [], 0
+            if type(frame) is Publish:
+                batch.append(frame)
+                size += len(frame.payload)
+            else:
+                yield frame
+        if batch:
+            yield _merged(batch)
 
     # Acknowledgements ---------------------------------------------------------------------------------------------
 
     def acknowledged(self, frame: Acknowledged) -> None:
         """Take the connection point's acknowledgements."""
         self.allow(frame.upto, frame.window, frame.window_bytes)
-        self._acknowledged = max(self._acknowledged, frame.upto)
+        if (count := frame.upto - self._acknowledged) > 0:
+            self._acknowledged = frame.upto
+            self._underway_bytes -= sum(self._sizes[:count])
+            del self._sizes[:count]
         for sequence, text in frame.rejected:
             if not text.startswith(OVERLOADED):
                 refused = text.startswith("permission")
                 self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
         for sequence, text in frame.not_kept:
             self._outcomes.setdefault(sequence, (Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"))
-        if frame.upto >= self._unlisted_upto:
-            self._underway_bytes -= self._unlisted_bytes
-            self._unlisted_bytes = 0
         self._answer()
         if self._outcomes:  # those of unlisted publications are told to nobody
             listed = {one.sequence for one in self._unanswered}
@@ -299,15 +275,14 @@ class Publishing:
             if one.sequence > self._acknowledged or one.clearing in self._clearing:
                 break
             answered += 1
-            self._underway_bytes -= one.size
             reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, _ACCEPTED)
             if one.qos == 1:
-                self._numbered -= 1
+                self.in_flight -= 1
                 if reason:
                     self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
                 else:
                     self._link.to_client.append(encode_plain_puback(one.packet_id))
-            elif one.qos == 2:
+            else:
                 self._write_pubrec(one.packet_id, reason, text)
         del self._unanswered[:answered]
 
@@ -321,13 +296,13 @@ class Publishing:
             self._to_be_released[packet_id] = True
             return
         del self._to_be_released[packet_id]
-        self._numbered -= 1
+        self.in_flight -= 1
         if self.receipts is not None:
             self.receipts.remove(packet_id)
 
     def release(self, packet_id: int) -> None:
         """Take a PUBREL: the client will not send this publication again."""
-        self._numbered -= self._to_be_released.pop(packet_id, None) is not None
+        self.in_flight -= self._to_be_released.pop(packet_id, None) is not None
         if self.receipts is None:
             self._link.write(PubcompPacket(packet_id))
         else:
@@ -362,6 +337,12 @@ class Publishing:
             return []
         (packet, data), self._will = self._will, None
         return [PublishAgain(0, DetachedPublication(instance, self._next, data, *_validity(packet)))]
+
+
+def _merged(batch: list[Publish]) -> Publish:
+    lengths, payload = b"".join([one.lengths for one in batch]), b"".join([one.payload for one in batch])
+    keys = [one.keys[0] for one in batch] if batch[0].keys else []
+    return msgspec.structs.replace(batch[0], lengths=lengths, payload=payload, keys=keys)
 
 
 def _content(packet: PublishPacket) -> Content:

@@ -14,6 +14,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
@@ -79,6 +80,7 @@ class Held(msgspec.Struct, eq=False):
     is_open: bool | None = None
     figures: Mapping[str, int | str] | None = None
     figures_turn: int = 0
+    plain_form: Any = None
 
     def copy_name(self, separate: bool) -> str:
         """Return a name that subscriptions have in common if one PUBLISH serves them all.

@@ -14,9 +14,9 @@ import msgspec
 
 from cluster.access_point import AccessPoint
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.clients.connections import Connection
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.view_changes import ViewChanges
@@ -147,10 +147,13 @@ def resumed_before_rebuilt(replace: Replace) -> None:
 
 @mutant("a connection point takes requests of clients in the middle of a recovery", seeds=40, scenario="member_crash")
 def requests_not_waited(replace: Replace) -> None:
-    def must_wait(self: ClientRequests, connection: Connection, frame: Any) -> bool:
-        return type(frame).__name__ in ("Subscribe", "Unsubscribe") and self._parts.changes.full
+    original = ClientRequests.__init__
 
-    replace(ClientRequests, "must_wait", must_wait)
+    def init(self: ClientRequests, parts: Any) -> None:
+        original(self, parts)
+        self._membership = Membership(parts.membership.slot)
+
+    replace(ClientRequests, "__init__", init)
 
 
 # What is void -----------------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from cluster.config import Config
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
+from cluster.connection_point.clients.endpoint import ClientEndpoint, SocketEndpoint
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.delivery.drop_reports import DropReports
@@ -21,17 +22,13 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import CloseClient, PauseClient, ResumeClient, SendClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.gate import Gate
 from cluster.wire import frames
-from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
 """Size of the frame with the login where it may hold a token."""
-TLS_BEGINS = int.from_bytes(b"\x16\x03", "little")
-"""What the size of a frame ends with where it is the beginning of a TLS handshake. As a size it is above 64 kB."""
 
 
 class Connections:
@@ -70,52 +67,45 @@ class Connections:
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
+        self.frame_bytes = self._limits.frame_bytes
+        self.sockets: dict[int, SocketEndpoint] = {}
+        """Endpoints of open sockets, by connection number. A forwarded client has a socket but no connection."""
 
-    def connected(self, number: int, address: str = "", certificate_name: str = "") -> None:
-        """Accept a connection; beyond a limit, refuse it, or the one that has waited longest for its Hello."""
+    @property
+    def login_bytes(self) -> int:
+        """The maximum size of a Hello."""
+        return max(self._limits.first_frame_bytes, TOKEN_FRAME_BYTES if self._gate.takes_tokens else 0)
+
+    def new(self, number: int, endpoint: ClientEndpoint, address: str = "", certificate_name: str = "") -> Connection:
+        """Create the record for a new connection; `accept` or `add` then opens it."""
+        now_ms = self._clock.now_ms
+        return Connection(
+            number, endpoint, now_ms, now_ms, checked_ms=now_ms, address=address, certificate_name=certificate_name
+        )
+
+    def accept(self, connection: Connection) -> None:
+        """Open a connection unless too many are open. If too many await their login, evict the oldest of those."""
         if len(self._table.connections) >= self._limits.connections:
             self._admission.fail(self._clock.now_ms, self._out)
-            self.end(number, Bye("too_many", f"{self._limits.connections} connections are open"))
+            connection.endpoint.send(Bye("too_many", f"{self._limits.connections} connections are open"))
+            connection.endpoint.close()
             return
         if len(self._waiting) >= self._limits.waiting_clients:
             oldest = next(iter(self._waiting.values()))
             self.refuse(oldest, Bye("too_many", f"{self._limits.waiting_clients} connections wait for their Hello"))
-        first_frame_bytes = self._limits.first_frame_bytes
-        if self._gate.takes_tokens:
-            first_frame_bytes = max(first_frame_bytes, TOKEN_FRAME_BYTES)
-        connection = Connection(
-            number,
-            FrameReader(first_frame_bytes),
-            self._clock.now_ms,
-            self._clock.now_ms,
-            checked_ms=self._clock.now_ms,
-            address=address,
-            certificate_name=certificate_name,
-        )
-        self._table.connections[number] = self._waiting[number] = connection
-        self._counters["connections"] = len(self._table.connections)
+        self._waiting[connection.number] = connection
+        self.add(connection)
 
-    def open_inside(self, number: int) -> Connection:
-        """Return a new connection without a socket, for a client inside the connection point. No limit refuses it."""
-        now_ms = self._clock.now_ms
-        connection = Connection(number, FrameReader(0), now_ms, now_ms, checked_ms=now_ms)
-        self._table.connections[number] = connection
+    def add(self, connection: Connection) -> None:
+        """Open a connection without checking the limits."""
+        self._table.connections[connection.number] = connection
         self._counters["connections"] = len(self._table.connections)
-        return connection
 
     def handshake_failed(self, address: str, reason: str) -> None:
         """Take note of a connection that has ended before there was TLS on it."""
         self._counters["refused"] += 1
         self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
-
-    def refuse_too_large(self, connection: Connection, error: FrameTooLargeError) -> None:
-        """End a connection on which a frame was announced that is too large, or that speaks TLS instead."""
-        reason = str(error)
-        if connection.session is None and error.announced & 0xFFFF == TLS_BEGINS:
-            reason = "the client speaks TLS, which this port does not: its address begins with kittiwake://"
-            self.refusal_log.write("connection refused: a client", connection.address, reason)
-        self.refuse(connection, Bye("too_large", reason))
 
     def full(self, number: int, full: bool) -> None:
         """Take note that the client's socket is full, as the client does not read, or has room again."""
@@ -129,14 +119,14 @@ class Connections:
             return
         if connection.session is not None:
             self._table.touched[connection.session.key & SESSION_MASK] = connection.session
-        if not connection.bodies:
+        if not connection.backlog:
             self.resume(connection)
 
     def pause(self, connection: Connection) -> None:
         """Stop reading the client's socket."""
         if not connection.paused:
             connection.paused = True
-            self._out.append(PauseClient(connection.number))
+            connection.endpoint.set_paused(True)
 
     def resume(self, connection: Connection) -> None:
         """Read the client's socket again."""
@@ -146,12 +136,7 @@ class Connections:
             connection.heard_ms = self._clock.now_ms
             if connection.partial_ms is not None:
                 connection.partial_ms = self._clock.now_ms
-            self._out.append(ResumeClient(connection.number))
-
-    def end(self, number: int, bye: Bye) -> None:
-        """Say why, and close the socket."""
-        self._out.append(SendClient(number, encode_frame(bye)))
-        self._out.append(CloseClient(number))
+            connection.endpoint.set_paused(False)
 
     def refuse(self, connection: Connection, bye: Bye) -> None:
         """End a connection and its session; the client is first told what was dropped and acknowledged."""
@@ -163,7 +148,8 @@ class Connections:
         self._counters["refused"] += 1
         self._counters["slow_disconnected"] += bye.code == "slow"
         self.forget(connection)
-        self.end(connection.number, bye)
+        connection.endpoint.send(bye)
+        connection.endpoint.close()
 
     def closed(self, connection: Connection) -> None:
         """The socket is gone."""
@@ -180,7 +166,6 @@ class Connections:
 
     def logged_in(self, connection: Connection) -> None:
         """Take note that the client has logged in."""
-        connection.reader.limit = self._limits.frame_bytes
         self._waiting.pop(connection.number, None)
 
     # Time ---------------------------------------------------------------------------------------------------------

@@ -81,6 +81,8 @@ class Login:
         """Check the client's first frame, and log it in, or ask first who it is and where its session lives. Raises
         Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
+        if len((hello.client_id + hello.user + hello.password).encode()) > (limit := self._connections.login_bytes):
+            raise Refusal("too_large", f"client id, user name and password together exceed {limit} bytes")
         if hello.version != frames.VERSION:
             raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
         if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
@@ -144,7 +146,7 @@ class Login:
             raise Refusal("durable", f"{self._durable.sessions} durable sessions live here")
         if older is not None:
             self.take_over(older, same_instance=older.instance == hello.instance)
-        if connection.begins_anew and not hello.durable:
+        if connection.endpoint.discards_durable_session:
             self.forget_durable(hello.client_id)
             self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
         window = min(hello.receive_window, self._flow.receive_window)

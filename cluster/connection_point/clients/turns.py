@@ -8,6 +8,8 @@ too many to confirm.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.records import TURN_US, Connection, Refusal
@@ -18,9 +20,9 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import CodecError
-from cluster.messages import Again, ClientBytes
-from cluster.wire.codec import FrameTooLargeError, decode_client_frame
-from cluster.wire.frames import Bye
+from cluster.messages import Again
+from cluster.wire.codec import decode_client_frame
+from cluster.wire.frames import Bye, ClientFrame
 
 ROUND_US = 2000
 TURN_US_MIN = 100
@@ -30,8 +32,6 @@ client loads its ten thousand subscriptions with few rounds."""
 ROUND_US_MOST = 5000
 """Beyond this the round ends, and those who have not had their turn are the first in the next one: each of many clients
 may use more than its share for one frame."""
-FRAMES_PER_US = 2
-"""Cut from the stream; paid when they come, and the rest when they are handled."""
 FRAME_US = 5
 
 
@@ -56,72 +56,64 @@ class Turns:
     ) -> None:
         self._clock = clock
         self._membership = membership
-        self._table = table
+        self._open = table.connections
         self._out = out
         self._connections = connections
         self._client_requests = client_requests
+        self._handle = client_requests.handle
         self._changes = changes
         self._validity = validity
         self._behind: dict[int, Connection] = {}
         self._parked: dict[int, Connection] = {}
         self._spent: dict[int, Connection] = {}
 
-    def closed(self, number: int) -> None:
-        """The client's socket is gone."""
-        connection = self._table.connections.get(number)
-        if connection is None:
-            return
-        if connection.bodies and connection.session is not None:
-            # Frames that a client sent before it left are still handled when its turn comes.
+    def disconnected(self, connection: Connection) -> None:
+        """End a connection whose client has gone, once the frames that it sent before are handled."""
+        if connection.backlog and connection.session is not None:
             connection.ended = True
             connection.full_ms = None
-            return
-        self._connections.closed(connection)
+        elif connection.number in self._open:
+            self._connections.closed(connection)
 
-    def take(self, event: ClientBytes) -> None:
-        """Take what has come of a client."""
-        connection = self._table.connections.get(event.connection)
-        if connection is None:
-            return  # already told to close
+    def submit(self, connection: Connection, frames: Sequence[ClientFrame | bytes]) -> None:
+        """Queue a client's frames, and handle them now if it is the client's turn. All frames enter here.
+
+        An SDK frame is passed still encoded, so that decoding it also waits for the client's turn.
+        """
         connection.heard_ms = self._clock.now_ms
-        connection.now_us = self._clock.time_us = event.now_us
-        try:
-            bodies = connection.reader.feed(event.data)
-        except FrameTooLargeError as error:
-            self._connections.refuse_too_large(connection, error)
-            return
-        if bodies or not connection.reader.pending:
-            connection.partial_ms = None
-        if connection.reader.pending and connection.partial_ms is None:
-            connection.partial_ms = self._clock.now_ms
-        connection.bodies.extend(bodies)
-        connection.allowance -= len(bodies) // FRAMES_PER_US
-        if bodies and connection.number not in self._behind:
+        connection.now_us = self._clock.time_us
+        if connection.backlog:
+            connection.backlog = [*connection.backlog, *frames]
+        else:
+            connection.backlog = frames
             self.work(connection)
 
     def work(self, connection: Connection) -> None:
-        """Handle the frames that wait, as far as the client's allowance goes."""
-        bodies = connection.bodies
-        number = connection.number
+        """Handle the connection's backlog until its allowance is spent or a frame must wait."""
+        backlog, number = connection.backlog, connection.number
+        handled = 0
         try:
-            while bodies and self._may_go_on(connection):
-                frame = decode_client_frame(bodies[0])
-                if self._client_requests.must_wait(connection, frame):
+            for frame in backlog:
+                if connection.allowance <= 0 or connection.waits or connection.full_ms is not None:
+                    break
+                if connection.session is None and (connection.awaits_login or number not in self._open):
+                    break
+                if not self._handle(connection, decode_client_frame(frame) if isinstance(frame, bytes) else frame):
                     connection.waits = True
                     break
-                bodies.popleft()
                 connection.allowance -= FRAME_US
-                self._client_requests.handle(connection, frame, connection.now_us)
-                if number not in self._table.connections:
-                    return
+                handled += 1
         except CodecError as error:
             self._connections.refuse(connection, Bye("malformed", str(error)))
             return
         except Refusal as refusal:
             self._connections.refuse(connection, refusal.bye)
             return
+        if connection.session is None and number not in self._open:
+            return
         self._spent[number] = connection
-        if bodies:
+        if handled < len(backlog):
+            connection.backlog = backlog[handled:]
             if connection.waits and self._client_requests.waits_for_filter(connection):
                 self._behind.pop(number, None)
                 self._parked[number] = connection
@@ -129,19 +121,13 @@ class Turns:
                 self._behind[number] = connection
             self._connections.pause(connection)
             return
-        self._behind.pop(number, None)
-        if connection.ended:
-            self._connections.forget(connection)
-        elif connection.full_ms is None:
-            self._connections.resume(connection)
-
-    def _may_go_on(self, connection: Connection) -> bool:
-        return (
-            connection.allowance > 0
-            and connection.full_ms is None
-            and not connection.waits
-            and not connection.awaits_login
-        )
+        connection.backlog = ()
+        if connection.paused:  # true of every connection that was behind
+            self._behind.pop(number, None)
+            if connection.ended:
+                self._connections.forget(connection)
+            elif connection.full_ms is None:
+                self._connections.resume(connection)
 
     def next_round(self) -> None:
         """Begin a round: give out allowances, and go on with those who are behind."""

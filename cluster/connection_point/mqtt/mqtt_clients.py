@@ -1,109 +1,68 @@
-"""The clients that speak MQTT. Their packets become frames before any other part of the connection point sees them, and
-the frames for them become packets when all parts are done (`cluster/mqtt/connection.py`).
+"""The endpoints of MQTT clients. `cluster/mqtt/connection.py` translates between their packets and frames.
 
-Clients of the SDK speak in frames and don't pass through here. While there are no others, that costs them one look at
-an empty table.
-
-A client whose kept session lives at another connection point stays connected here: its frames go there and back
-(`forwarded_clients.py`).
+Frames made from a client's packets are submitted at once. A frame for the client is also translated at once, but the
+resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at the end of the event. So a
+client gets one write per event, and the connection point is never re-entered.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Sequence
 
 from cluster.config import Config
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.endpoint import SocketEndpoint
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
-from cluster.connection_point.mqtt.direct_intake import DirectIntake
-from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients
+from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients, HomeChannel
 from cluster.connection_point.mqtt.system_topics import SystemTopics
-from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
-from cluster.connection_point.state.table import ClientTable
 from cluster.messages import (
     AboutClient,
     AboutFigures,
-    ClientBytes,
     ClientConnected,
+    ClientSaid,
     ClientTold,
     CloseClient,
-    Instruction,
     PauseClient,
     ResumeClient,
     SendClient,
 )
 from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import Settings
-from cluster.mqtt.payloads import PayloadReader, PayloadRule
+from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.codec import decode_server_frame, encode_frame
-from cluster.wire.frames import Bye, ClientFrame
+from cluster.wire.frames import Bye, ClientFrame, ServerFrame
 
-
-def payload_reader(config: Config) -> PayloadReader:
-    """Return what reads payloads as the configuration says. Raises ConfigError for a rule that means nothing."""
-    rules = tuple(PayloadRule(one.topic, one.root, one.value) for one in config.mqtt.payloads)
-    return PayloadReader(rules, config.client_limits.attributes, config.client_limits.string_bytes)
-
-
-@dataclass(slots=True)
-class MqttClient:
-    """event: with which it connected.
-
-    paused:   the machine wants the socket not to be read. is_read: it is read.
-    has_left: the socket is gone, and what came before is still to be published.
-    is_told:  the machine knows that the connection has ended.
-    home:     the connection point that has its session; None for this one.
-    accepted: its connection here, which has its login also after the client was forwarded to its home.
-    """
-
-    event: ClientConnected
-    connection: MqttConnection
-    paused: bool = False
-    is_read: bool = True
-    has_left: bool = False
-    is_told: bool = False
-    home: int | None = None
-    accepted: Connection | None = None
+SILENT_HEARTBEATS = 3
+"""A forwarded client's home counts as lost after this many heartbeat intervals without a message."""
 
 
 class MqttClients:
-    """The MQTT connections of a connection point.
-
-    connect: has the machine accept a connection. take: has it handle a client's frames, as bytes. closed: tells it that
-    a client's socket is gone. turn: returns the instructions that came of it, and empties them. gauges: the machine's.
-
-    clients:  by the connection's number. _touched: those for which there may be something to carry.
-    guests:   clients of other connection points, whose sessions live here.
-    """
+    """Creates the MQTT endpoints of a connection point, flushes them and runs their timers."""
 
     def __init__(
         self,
+        config: Config,
         clock: Clock,
-        membership: Membership,
-        table: ClientTable,
         out: Output,
         gate: Gate,
-        config: Config,
-        connect: Callable[[int, str, str], None],
-        take: Callable[[ClientBytes], None],
-        closed: Callable[[int], None],
-        turn: Callable[[], list[Instruction]],
-        gauges: Callable[[], dict[str, int]],
+        payloads: PayloadReader,
+        connections: Connections,
+        turns: Turns,
+        forwarded: ForwardedClients,
+        system_topics: SystemTopics,
     ) -> None:
-        self._clock = clock
-        self._membership = membership
-        self._table = table
-        self._gate = gate
-        self._accept = connect
-        self._take = take
-        self._closed = closed
-        self._turn = turn
+        self.clock = clock
+        self.out = out
+        self.gate = gate
+        self.connections = connections
+        self.turns = turns
+        self.forwarded = forwarded
+        self.system_topics = system_topics
+        self.home_timeout_ms = SILENT_HEARTBEATS * config.timing.client_heartbeat_ms
         limits = config.client_limits
         self._settings = Settings(
             frame_bytes=limits.frame_bytes,
@@ -117,211 +76,186 @@ class MqttClients:
             kept_s=config.durable.expires_s_max,
             filters=config.filter_limits,
         )
-        self._system = SystemTopics(clock, membership, table, out, gauges, config.mqtt.sys_interval_s)
         self._topics = KnownTopics()
-        self._payloads = payload_reader(config)
-        self.clients: dict[int, MqttClient] = {}
-        self.forwarded = ForwardedClients(config, clock, membership, out, self._connect, take, closed)
-        self._touched: dict[int, MqttClient] = {}
+        self._payloads = payloads
+        self.clients: dict[int, MqttEndpoint] = {}
+        """Endpoints by connection number."""
+        self.pending: dict[int, MqttEndpoint] = {}
+        """The endpoints that need a flush."""
+        self.next_tick = TickTime()
         self._sweep = Sweep(self.clients)
-        self._checked_ms = 0
-        self._next_tick = TickTime()
 
-    def _connect(self, number: int, address: str, certificate_name: str) -> None:
-        self._accept(number, address, certificate_name)
-        if number in self._table.connections:
-            self._table.connections[number].is_mqtt = True
-
-    # What the shell tells -----------------------------------------------------------------------------------------
-
-    def connected(self, event: ClientConnected, intake: PublicationIntake) -> None:
-        """Accept a connection that speaks MQTT. intake: where its direct path leads."""
+    def endpoint(self, event: ClientConnected) -> MqttEndpoint:
+        """Create the endpoint for a new socket."""
         number = event.connection
-        has_users = not self._gate.is_open
-        connection = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=has_users)
-        self.clients[number] = MqttClient(event, connection)
-        self._connect(number, event.address, event.certificate_name)
-        accepted = self.clients[number].accepted = self._table.connections.get(number)
-        if accepted is not None:
-            accepted.is_translated = True
-            connection.link.direct = DirectIntake(self._clock, self._membership, intake, accepted)
+        protocol = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=not self.gate.is_open)
+        endpoint = self.clients[number] = MqttEndpoint(self, event, protocol)
+        return endpoint
 
-    def received(self, reads: list[ClientBytes]) -> None:
-        """Take what came of clients; the frames of those that don't speak MQTT go to the machine as they are."""
-        next_tick, size = self._next_tick, 0
-        for read in reads:
-            client = self.clients.get(read.connection)
-            if client is None:
-                self._take(read)
-                continue
-            size += len(read.data)
-            if client.connection.received(read.data, read.now_us, next_tick):
-                self._touched[read.connection] = client
-        self._system.bytes_received += size
+    def flush(self) -> None:
+        """Flush all pending endpoints, including those that become pending as a result."""
+        while self.pending:
+            pending, self.pending = self.pending, {}
+            for number, endpoint in pending.items():
+                if number in self.clients:
+                    self._sweep.wake(number)
+                    endpoint.flush()
+        if self.forwarded.unsent:
+            self.forwarded.flush()
 
-    def full(self, number: int, full: bool) -> None:
-        """Take note that a client does not read, or reads again."""
-        client = self.clients.get(number)
-        if client is not None:
-            client.connection.hold(full)
-            self._touched[number] = client
-
-    def left(self, number: int) -> None:
-        """Take note that a client's socket is gone. What it has published before is published first."""
-        client = self.clients[number]
-        client.has_left = True
-        self._touched[number] = client
-
-    def tick(self, now_ms: int) -> None:
-        """Look for clients that are silent, and those that are due the broker's figures."""
-        self._system.started_ms = self._system.started_ms or now_ms
-        self.forwarded.send()
-        self._next_tick.now_ms = now_ms
-        self._next_tick = TickTime()
-        elapsed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
-        for client in self._sweep.portion(elapsed_ms):
-            number = client.event.connection
-            client.connection.tick(now_ms, is_read=client.is_read and not client.has_left)
-            if client.connection.link.wants_figures:
-                self._tell_figures(client)
-            elif client.home is None and client.connection.has_no_deadline(now_ms + REST_MS):
-                self._sweep.rest(number)
-            if client.home is not None and self.forwarded.is_lost(number, client.home, now_ms):
-                client.connection.told(Bye("unavailable", "the home of the session does not answer"))
-            if client.connection.link.is_over:
-                self._touched[number] = client
-
-    def _tell_figures(self, client: MqttClient) -> None:
-        values, accepted = self._system.current(), client.accepted
-        permission = None if accepted is None else self._gate.permission(accepted.permission.user, accepted.guest)
-        if values is not None and permission is not None:
-            client.connection.tell_figures(values, permission.admits)
-            self._touched[client.event.connection] = client
-
-    def farewell(self, connection: Connection) -> list[ClientFrame]:
-        """Return what is still to be published as a client's session ends. If its socket is gone, forget it."""
-        client = self.clients.get(connection.number)
-        if client is None:
-            return []
-        client.home = connection.home
-        if client.has_left:
-            del self.clients[connection.number]
-        if connection.session is None:
-            return []
-        return client.connection.farewell()
+    def tick(self, now_ms: int, elapsed_ms: int) -> None:
+        """Run the timers of the endpoints whose turn it is."""
+        self.system_topics.started_ms = self.system_topics.started_ms or now_ms
+        self.next_tick.now_ms = now_ms
+        self.next_tick = TickTime()
+        for endpoint in self._sweep.portion(elapsed_ms):
+            if endpoint.tick(now_ms):
+                self._sweep.rest(endpoint.connection.number)
 
     def relayed(self, sender: int, content: AboutClient | AboutFigures) -> None:
-        """Take what another connection point says: of its client, or for one of ours."""
-        if isinstance(content, AboutFigures):
-            self._system.received(sender, content)
-            return
-        if not isinstance(content, ClientTold):
-            self.forwarded.said(sender, content)
-            return
-        client = self.clients.get(content.client)
-        if client is None or client.home != sender:
-            return
-        self._touched[content.client] = client
-        client.connection.link.now_us = self._clock.time_us
-        bodies = self.forwarded.told(content)
-        for body in bodies or ():
-            client.connection.told(decode_server_frame(body))
-        if bodies is None or content.ended:
-            client.connection.told(Bye("unavailable", "the way to the home of the session was interrupted"))
-            client.is_told = True
+        """Handle a message from another connection point about a forwarded client or the `$SYS` metrics."""
+        if isinstance(content, ClientSaid):
+            self.forwarded.received(sender, content)
+        elif not isinstance(content, ClientTold):
+            self.system_topics.received(sender, content)
+        elif (endpoint := self.clients.get(content.client)) is not None and endpoint.connection.home == sender:
+            endpoint.received_from_home(content)
 
-    # Carrying -----------------------------------------------------------------------------------------------------
+
+class MqttEndpoint(SocketEndpoint):
+    """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
+
+    def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
+        self._owner = owner
+        self._number = event.connection
+        self._protocol = protocol
+        self._link = protocol.link
+        self.connection = owner.connections.new(event.connection, self, event.address, event.certificate_name)
+        """The local connection. It ends when the client is forwarded, but still holds the client's login."""
+        self.connection.is_mqtt = self.connection.is_translated = True
+        self._home: HomeChannel | None = None
+        self._is_paused = self._is_disconnected = self._sent_goodbye = False
+        self._is_reading = True
+
+    # From the socket ----------------------------------------------------------------------------------------------
+
+    def received(self, data: bytes) -> None:
+        owner, link = self._owner, self._link
+        owner.system_topics.bytes_received += len(data)
+        if self._protocol.received(data, owner.clock.time_us, owner.next_tick) or self._home is not None:
+            owner.pending[self._number] = self
+        if link.to_broker and self._home is None:
+            frames, link.to_broker = link.to_broker, []
+            owner.turns.submit(self.connection, frames)
+
+    def disconnected(self) -> None:
+        self._is_disconnected = True
+        self._owner.pending[self._number] = self
+
+    def set_full(self, full: bool) -> None:
+        self._protocol.hold(full)
+        self._owner.pending[self._number] = self
+
+    # From the connection point ------------------------------------------------------------------------------------
+
+    def send(self, frame: ServerFrame) -> None:
+        if self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
+            self._translate(frame)
+
+    def _translate(self, frame: ServerFrame) -> None:
+        self._link.now_us = self._owner.clock.time_us
+        self._protocol.told(frame)
+        self._owner.pending[self._number] = self
+
+    def close(self) -> None:
+        """Close the socket, or start forwarding if the login has found the session at another connection point."""
+        owner, home, hello = self._owner, self.connection.home, self._protocol.hello
+        if home is None or hello is None or self._link.is_over:
+            self._close_socket()
+            return
+        self._home = HomeChannel(owner.forwarded, self.connection, home, owner.clock.now_ms)
+        self._home.send([hello])
+        self.set_paused(False)
+
+    def set_paused(self, paused: bool) -> None:
+        self._is_paused = paused
+        self._owner.pending[self._number] = self
+
+    def connection_ended(self) -> Sequence[ClientFrame]:
+        if self._is_disconnected:
+            self._owner.clients.pop(self._number, None)
+        return () if self.connection.session is None else self._protocol.farewell()
 
     @property
-    def is_busy(self) -> bool:
-        """Whether any client speaks MQTT, here or at a connection point that forwards it."""
-        return bool(self.clients or self.forwarded.guests)
+    def discards_durable_session(self) -> bool:
+        return not self._protocol.keeps
 
-    def carry(self, out: list[Instruction]) -> list[Instruction]:
-        """Translate what the machine sends to these clients, and have it handle what they say, until nothing is left;
-        return all instructions."""
-        result: list[Instruction] = []
-        while True:
-            for instruction in out:
-                if isinstance(instruction, (SendClient, CloseClient, PauseClient, ResumeClient)):
-                    client = self.clients.get(instruction.connection)
-                    if client is not None:
-                        self._instructed(client, instruction, result)
-                        continue
-                    if self.forwarded.instructed(instruction):
-                        continue
-                result.append(instruction)
-            touched, self._touched = self._touched, {}
-            for number, client in touched.items():
-                if self.clients.get(number) is client:
-                    self._carry_one(number, client, result)
-            self.forwarded.send()
-            out = self._turn()
-            if not out and not self._touched:
-                return result
+    def received_from_home(self, message: ClientTold) -> None:
+        """Handle the frames that the home has sent for this client."""
+        assert self._home is not None, "a message for a client that is not forwarded"
+        frames = self._home.receive(message, self._owner.clock.now_ms)
+        for frame in frames or ():
+            self._translate(frame)
+        if frames is None or message.ended:
+            self._translate(Bye("unavailable", "the link to the connection point with this session was interrupted"))
+            self._sent_goodbye = True
 
-    def _instructed(
-        self,
-        client: MqttClient,
-        instruction: SendClient | CloseClient | PauseClient | ResumeClient,
-        result: list[Instruction],
-    ) -> None:
-        number = instruction.connection
-        self._touched[number] = client
-        if isinstance(instruction, SendClient):
-            if client.home is None:
-                client.connection.link.now_us = self._clock.time_us
-                client.connection.told(decode_server_frame(instruction.data[4:]))
-        elif not isinstance(instruction, CloseClient):
-            client.paused = isinstance(instruction, PauseClient)
-        elif client.home is not None and not client.connection.link.is_over:
-            # Bye has named the home of its session: the client says Hello there.
-            assert client.connection.hello is not None, "redirected before Hello"
-            self.forwarded.begin(client.event, client.home, encode_frame(client.connection.hello))
-            client.paused = False
-        else:
-            self._close(number, client, result)
+    # Flushing and timers ------------------------------------------------------------------------------------------
 
-    def _close(self, number: int, client: MqttClient, result: list[Instruction]) -> None:
-        """Write what is left for a client, and close its socket."""
-        _, data = client.connection.take()
-        if not client.has_left:
-            if data:
-                result.append(SendClient(number, data))
-            result.append(CloseClient(number))
-        del self.clients[number]
-
-    def _carry_one(self, number: int, client: MqttClient, result: list[Instruction]) -> None:
-        connection = client.connection
-        self._sweep.wake(number)
-        frames, data = connection.take()
-        if data and not client.has_left:
-            self._system.bytes_sent += len(data)
-            result.append(SendClient(number, data))
-        ends = False
-        if connection.link.is_over and not client.is_told:
-            client.is_told = True
-            frames += [*connection.farewell(), connection.goodbye()]
-        elif client.has_left and not connection.waits_to_publish:
-            frames += connection.farewell()
-            ends = True
-        if client.home is not None:
-            if frames or ends:
-                self.forwarded.say(number, client.home, b"".join(map(encode_frame, frames)), ended=ends)
-            if ends or client.is_told:
-                self.forwarded.forget(number)
-                self._close(number, client, result)
-                return
+    def flush(self) -> None:
+        """Write the buffered packets, submit the buffered frames, and end the connection if it is finished."""
+        owner, protocol = self._owner, self._protocol
+        frames = self._write()
+        is_drained = False
+        if self._link.is_over and not self._sent_goodbye:
+            self._sent_goodbye = True
+            frames += [*protocol.farewell(), protocol.goodbye()]
+        elif self._is_disconnected and not protocol.waits_to_publish:
+            frames += protocol.farewell()
+            is_drained = True
+        if self._home is not None:
+            if frames or is_drained:
+                self._home.send(frames, ended=is_drained)
+            if is_drained or self._sent_goodbye:
+                self._close_socket()
         elif frames:
-            if frames[0] is connection.hello:
-                self._table.connections[number].begins_anew = connection.begins_anew
-            self._take(ClientBytes(number, b"".join(map(encode_frame, frames)), connection.link.now_us))
-            self._touched[number] = client
-        elif ends:
-            self._closed(number)
-            if number not in self._table.connections:
-                self.clients.pop(number, None)
-        is_read = not client.paused and not connection.is_behind
-        if is_read != client.is_read and not client.has_left:
-            client.is_read = is_read
-            result.append(ResumeClient(number) if is_read else PauseClient(number))
+            owner.turns.submit(self.connection, frames)
+            if self._is_disconnected:
+                owner.pending[self._number] = self
+        elif is_drained:
+            owner.turns.disconnected(self.connection)
+        is_reading = not self._is_paused and not protocol.is_behind
+        if is_reading != self._is_reading and not self._is_disconnected:
+            self._is_reading = is_reading
+            owner.out.append(ResumeClient(self._number) if is_reading else PauseClient(self._number))
+
+    def _write(self) -> list[ClientFrame]:
+        """Write the buffered packets to the socket, and return the buffered frames."""
+        frames, data = self._protocol.take()
+        if data and not self._is_disconnected:
+            self._owner.system_topics.bytes_sent += len(data)
+            self._owner.out.append(SendClient(self._number, data))
+        return frames
+
+    def _close_socket(self) -> None:
+        self._write()
+        if not self._is_disconnected:
+            self._is_disconnected = True
+            self._owner.out.append(CloseClient(self._number))
+        self._owner.clients.pop(self._number, None)
+        self._owner.connections.sockets.pop(self._number, None)
+
+    def tick(self, now_ms: int) -> bool:
+        """Check the timeouts and send `$SYS` metrics that are due. Return whether this can pause for REST_MS."""
+        owner, protocol, link = self._owner, self._protocol, self._link
+        protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
+        if link.wants_figures:
+            values = owner.system_topics.current()
+            permission = owner.gate.permission(self.connection.permission.user, self.connection.guest)
+            if values is not None and permission is not None:
+                protocol.tell_figures(values, permission.admits)
+        if self._home is not None and self._home.is_lost(now_ms, owner.home_timeout_ms):
+            self._translate(Bye("unavailable", "the connection point with this session does not respond"))
+        if link.is_over or link.to_client:
+            owner.pending[self._number] = self
+        return not link.wants_figures and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

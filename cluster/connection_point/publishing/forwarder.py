@@ -8,6 +8,8 @@ order.
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 from cluster.connection_point.state.output import Output
 from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send, SubscriptionChange
 
@@ -24,7 +26,7 @@ class Forwarder:
 
     def __init__(self, out: Output) -> None:
         self._out = out
-        self._publications: dict[Peer, list[Taken]] = {}
+        self._publications: defaultdict[Peer, list[Taken]] = defaultdict(list)
         self._changes: dict[Peer, list[SubscriptionChange]] = {}
 
     def __bool__(self) -> bool:
@@ -34,7 +36,7 @@ class Forwarder:
         """Send these publications to the access point with the next message."""
         if self._changes:
             self._send_changes(access_point)
-        self._publications.setdefault(access_point, []).append(taken)
+        self._publications[access_point].append(taken)
 
     def change(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
         """Send these changes to the access point with the next message."""

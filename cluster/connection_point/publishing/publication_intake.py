@@ -13,9 +13,8 @@ are left out as doubles; if it ends with Bye, the client is told first.
 
 from __future__ import annotations
 
-import struct
 from bisect import insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import partial
 
 from cluster.config import Config
@@ -25,7 +24,7 @@ from cluster.connection_point.publishing.books import Books
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
-from cluster.connection_point.records import ClientPublications, Refusal, Session
+from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -45,10 +44,9 @@ NO_CONNECTION = 1 << 62
 TOLD_EVERY = 64
 """A client that asks for credit is told unasked after so many publications, each client at another one: else devices
 that began together would all ask in the same second."""
-_ACCEPTED = (1, 0, 0), (0, 0, 0)
-"""The outcomes of a single publication that is neither rejected nor a double."""
 
-_length = struct.Struct("<I").pack
+_Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
+"""One acknowledgement of an `Acknowledge` message, with its outcome."""
 
 
 class PublicationIntake:
@@ -94,8 +92,8 @@ class PublicationIntake:
         self._untold: dict[int, Session] = {}
         self._durable: dict[int, Session] = {}
 
-    def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
-        """Check publications and take them. Raises Refusal."""
+    def validate(self, session: Session, frame: frames.Publish) -> None:
+        """Check that a client's frame is well-formed. Raises Refusal."""
         count = len(frame.lengths) // 4
         size = len(frame.payload)
         if len(frame.lengths) % 4 or count == 0:
@@ -123,54 +121,52 @@ class PublicationIntake:
                 raise Refusal("too_large", f"a replacing key of more than {KEY_BYTES} bytes")
             if not session.is_condition and any(key.startswith(KEY_PREFIX) for key in frame.keys):
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
-        self.take(session, frame, now_us)
 
-    def take(self, session: Session, frame: frames.Publish, now_us: int) -> None:
+    def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
         """Take the publications of a well-formed frame. Raises Refusal for a wrong sequence, or without credit."""
-        publications = session.publications
-        count, size = len(frame.lengths) // 4, len(frame.payload)
-        if publications.next_sequence is None:
-            if not 1 <= frame.first_sequence < 1 << 62:
-                raise Refusal("malformed", f"a first sequence of {frame.first_sequence}")
-            publications.next_sequence = frame.first_sequence
-            publications.acknowledged = publications.settled = publications.told = frame.first_sequence - 1
-            publications.awaited = 0
-            self.credit.first(session, frame.first_sequence)
-        if frame.first_sequence != publications.next_sequence:
-            raise Refusal("malformed", f"sequence {frame.first_sequence} where {publications.next_sequence} was due")
-        last = frame.first_sequence + count - 1
+        publications, first = session.publications, frame.first_sequence
+        lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
+        count, size = len(lengths) // 4, len(payload)
+        if first != publications.next_sequence:
+            self._start(session, first)
+        last = first + count - 1
         self.credit.take(session, last, count, size)
         publications.next_sequence = last + 1
-        if frame.acknowledge != frames.ACKNOWLEDGE_NONE or frame.valid_for_ms:
+        can_wait = False
+        if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
-        # What the client sends again are at most as many as its window holds.
+        elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
+            has_bytes = publications.untold_bytes + size < publications.told_window_bytes
+            can_wait = has_bytes and last < publications.credit_upto
+        # A client never resends more publications than its window holds.
+        oldest, settled = last - self._flow.publish_window, publications.settled
         run = Run(
             session.client_id,
             session.instance,
             publications.key,
-            frame.first_sequence,
+            first,
             count,
             now_us,
             frame.acknowledge == frames.ACKNOWLEDGE_STORED,
             frame.time_us,
-            max(publications.settled, last - self._flow.publish_window),
+            settled if settled > oldest else oldest,
+            can_wait,
         )
-        lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
         if not permission.unrestricted_publish:
             published = partial(self.published, session)
-            lengths, payload, refused = publications.refused.judge(published, frame.first_sequence, lengths, payload)
+            lengths, payload, refused = publications.refused.judge(published, first, lengths, payload)
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
             self._counters["refused_publish"] += refused
         taken = (run, lengths, payload)
         publications.unacknowledged.append(taken)
         publications.sizes.append(size)
-        self._recent.taken(session.client_id, frame.first_sequence, last, now_us)
+        self._recent.taken(session.client_id, first, last, now_us)
         self._counters["accepted"] += count
         session.traffic.published += count
         if frame.valid_for_ms:
             publications.kept_any = True
             payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
-            origin = session.client_id, session.instance, frame.first_sequence
+            origin = session.client_id, session.instance, first
             not_kept = self._validity.keep(
                 *origin,
                 now_us,
@@ -187,6 +183,18 @@ class PublicationIntake:
                 publications.claimed_in = self._claimed_in = self._validity.replacing.last
         self._forwarder.publish(session.access_point, taken)
 
+    def _start(self, session: Session, first: int) -> None:
+        """Set the sequence with which a connection starts. Raises Refusal if the connection has already published."""
+        publications = session.publications
+        if publications.next_sequence is not None:
+            raise Refusal("malformed", f"sequence {first} where {publications.next_sequence} was due")
+        if not 1 <= first < 1 << 62:
+            raise Refusal("malformed", f"a first sequence of {first}")
+        publications.next_sequence = first
+        publications.acknowledged = publications.settled = publications.told = first - 1
+        publications.awaited = 0
+        self.credit.first(session, first)
+
     def published(self, session: Session, publication: bytes) -> bytes:
         """Return a client's publication as subscribers get it. Raises NotPermittedError."""
         return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
@@ -200,155 +208,88 @@ class PublicationIntake:
             self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
         self._validity.unpublish_key(connection, request, used, permits)
 
-    def take_reading(self, session: Session, sequence: int, data: bytes, is_awaited: bool, now_us: int) -> bool:
-        """Do what `take` does with a device's single publication, in half the time; return False if it needs `take`."""
-        own = session.publications
-        if own.unacknowledged or sequence != own.next_sequence or sequence > own.credit_upto:
-            return False
-        if not session.permission.unrestricted_publish:
-            return False
-        own.flight_bytes = size = len(data)
-        self.credit.pool_bytes += size
-        if own.budget is not None:
-            own.budget.publish(1, size, self._clock.now_ms)
-        own.next_sequence = sequence + 1
-        if is_awaited:
-            own.awaited = sequence
-        can_wait = not is_awaited and sequence < own.credit_upto
-        run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, own.settled, can_wait)
-        taken = run, _length(size), data
-        own.unacknowledged.append(taken)
-        own.sizes.append(size)
-        self._recent.taken(session.client_id, sequence, sequence, now_us)
-        self._counters["accepted"] += 1
-        session.traffic.published += 1
-        self._forwarder.publish(session.access_point, taken)
-        return True
-
     def acknowledge(self, message: Acknowledge) -> None:
-        """Take an exit point's acknowledgements; those of valid publications wait until these are on disk."""
-        for client, upto, found, outcome in self._acknowledge_readings(message):
-            session = self._publisher(client)
-            own = None if session is None else session.publications
-            rejected = found if own is None or not found else own.refused.told(found)
-            if own is not None and (not own.kept_any or upto <= own.acknowledged):
-                self._acknowledge(session, client, upto, rejected, outcome)
-                continue
-            saved = partial(self._acknowledge_saved, client, upto, rejected, outcome)
-            if session is None or own is None:
-                # Behind what has waited for the disk while the session was there.
-                self._validity.when(self._settled_in, self._claimed_in, saved)
-                continue
-            portion = self._validity.settle(
-                session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
-            )
-            # In order: this one waits for those before it, even if it has nothing to wait for itself.
-            own.settled_in = max(own.settled_in, portion)
-            self._settled_in = max(self._settled_in, portion)
-            self._validity.when(own.settled_in, own.claimed_in, saved)
+        """Apply an exit point's acknowledgements. Those of valid publications are deferred until these are on disk."""
+        self._acknowledge(zip(message.acknowledgements, message.outcomes, strict=True), is_saved=False)
 
-    def _acknowledge_readings(
-        self, message: Acknowledge
-    ) -> Iterator[tuple[int, int, list[tuple[int, str]], tuple[int, int, int]]]:
-        """Do what `_acknowledge` does for devices whose only publication underway was accepted, in a third of the time.
+    def _acknowledge(self, entries: Iterable[_Entry], *, is_saved: bool) -> None:
+        """Release the acknowledged publications, count their outcomes, and report them to clients that need it.
 
-        Yields each other acknowledgement with its outcome.
+        The loop runs once for each device reading, so it avoids calls in the usual case.
         """
-        sessions, best = self._table.sessions, self.credit.best
-        count = matched = freed = 0
-        for (client, upto, rejected), outcome in zip(message.acknowledgements, message.outcomes, strict=True):
+        sessions, credit = self._table.sessions, self.credit
+        total = accepted = matched = 0
+        for (client, upto, rejected), outcome in entries:
             session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
-            if (
-                session is None
-                or not (own := session.publications).asks_for_credit
-                or own.key != client
-                or own.acknowledged != upto - 1
-                or own.next_sequence != upto + 1
-                or own.kept_any
-                or own.standing != best
-                or rejected
-                or outcome not in _ACCEPTED
-            ):
-                yield client, upto, rejected, outcome
+            if session is None or (own := session.publications).key != client:
+                # The publisher has gone. Keep the order with its acknowledgements that still wait for the disk.
+                count_late = partial(self.books.enter_orphans, client, upto, outcome)
+                if is_saved:
+                    count_late()
+                else:
+                    self._validity.when(self._settled_in, self._claimed_in, count_late)
                 continue
-            count += 1
-            matched += outcome[0]
+            assert upto < (own.next_sequence or 0), f"{session.client_id}: {upto} is acknowledged but not published"
+            count = upto - own.acknowledged
+            if count <= 0:
+                continue  # a duplicate after a recovery
+            if own.kept_any and not is_saved:
+                self._defer(session, ((client, upto, rejected), outcome))
+                continue
             own.acknowledged = upto
-            own.unacknowledged.pop()
-            size = own.sizes.pop()
-            freed += size
-            own.untold_bytes += size
-            own.flight_bytes = 0
-            if own.awaited > own.told or not (upto + client) % TOLD_EVERY:
+            total += count
+            if outcome[1] or outcome[2]:
+                self.books.enter(count, outcome)
+            else:
+                accepted += count
+                matched += outcome[0] if outcome[0] < count else count
+            if outcome[1] or own.standing != credit.best or not own.is_mqtt:
+                credit.acknowledged(session, count, outcome[1])
+            unacknowledged = own.unacknowledged
+            while unacknowledged and (run := unacknowledged[0][0]).first_sequence + run.count <= upto + 1:
+                del unacknowledged[0]
+                size = own.sizes.pop(0)
+                own.flight_bytes -= size
+                own.untold_bytes += size
+                credit.pool_bytes -= size
+            if rejected or (own.not_kept and own.not_kept[0][0] <= upto) or own.refused.reasons:
+                self._report_failures(session, rejected)
+            elif own.awaited > own.told:
                 self._tell(session, [], [])
-        if count:
-            self._counters["acknowledged"] += count
-            self.books.enter(count, (matched, 0, 0))
-            self.credit.pool_bytes -= freed
-
-    def _publisher(self, client: int) -> Session | None:
-        number = client & SESSION_MASK
-        session = self._table.sessions.get(number) or self._durable.get(number)
-        return session if session is not None and session.publications.key == client else None
-
-    def _acknowledge_saved(
-        self, client: int, upto: int, rejected: list[tuple[int, str]], outcome: tuple[int, int, int]
-    ) -> None:
-        """Acknowledge publications, now that the valid ones among them are on disk."""
-        self._acknowledge(self._publisher(client), client, upto, rejected, outcome)
-
-    def _acknowledge(
-        self,
-        session: Session | None,
-        client: int,
-        upto: int,
-        rejected: list[tuple[int, str]],
-        outcome: tuple[int, int, int],
-    ) -> None:
-        if session is None:
-            self.books.enter_orphans(client, upto, outcome)
-            return  # gone meanwhile
-        publications = session.publications
-        assert publications.next_sequence is not None, f"{session.client_id}: acknowledged, never published"
-        assert upto < publications.next_sequence, f"{session.client_id}: acknowledged {upto}"
-        if upto <= publications.acknowledged:
-            return  # again, or late, after a recovery
-        before = publications.acknowledged
-        self._counters["acknowledged"] += upto - before
-        self.books.enter(upto - before, outcome)
-        if rejected:
-            self._counters["rejected"] += len(rejected)
-            self._recent.rejected(session.client_id, rejected)
-        not_kept: list[tuple[int, str]] = []
-        if publications.not_kept:
-            not_kept = [one for one in publications.not_kept if one[0] <= upto]
-            del publications.not_kept[: len(not_kept)]
-        self.credit.acknowledged(session, upto - before, outcome[1])
-        publications.refused.forget(upto)
-        publications.acknowledged = upto
-        self._free(publications)
-        if rejected or not_kept or publications.awaited > publications.told:
-            self._tell(session, rejected, not_kept)
-        elif publications.asks_for_credit:
-            if (upto + client) % TOLD_EVERY == 0:
+            elif own.is_mqtt:
+                if (
+                    not (upto + client) % TOLD_EVERY
+                    or 2 * (upto - own.told) >= own.told_window
+                    or 2 * (own.untold_bytes + own.flight_bytes) >= own.told_window_bytes
+                ):
+                    self._tell(session, [], [])
+            elif credit.lasts(session):
+                self._untold[session.key] = session
+            else:
                 self._tell(session, [], [])
-        elif self.credit.lasts(session):
-            self._untold[session.key] = session
-        else:
-            self._tell(session, [], [])
+        self._counters["acknowledged"] += total
+        self.books.enter(accepted, (matched, 0, 0))
 
-    def _free(self, publications: ClientPublications) -> None:
-        """Stop keeping the frames that are acknowledged."""
-        done = size = 0
-        for run, _, _ in publications.unacknowledged:
-            if run.first_sequence + run.count - 1 > publications.acknowledged:
-                break
-            size += publications.sizes[done]
-            done += 1
-        del publications.unacknowledged[:done], publications.sizes[:done]
-        publications.flight_bytes -= size
-        publications.untold_bytes += size
-        self.credit.pool_bytes -= size
+    def _defer(self, session: Session, entry: _Entry) -> None:
+        """Apply an acknowledgement once its valid publications, and all earlier ones of the client, are on disk."""
+        own, (_, upto, rejected) = session.publications, entry[0]
+        portion = self._validity.settle(
+            session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
+        )
+        own.settled_in = max(own.settled_in, portion)
+        self._settled_in = max(self._settled_in, portion)
+        self._validity.when(own.settled_in, own.claimed_in, partial(self._acknowledge, [entry], is_saved=True))
+
+    def _report_failures(self, session: Session, rejected: list[tuple[int, str]]) -> None:
+        """Send an acknowledgement that lists the publications that were rejected or could not be kept as valid."""
+        own = session.publications
+        rejected = own.refused.told(rejected)
+        own.refused.forget(own.acknowledged)
+        self._counters["rejected"] += len(rejected)
+        self._recent.rejected(session.client_id, rejected)
+        not_kept = [one for one in own.not_kept if one[0] <= own.acknowledged]
+        del own.not_kept[: len(not_kept)]
+        self._tell(session, rejected, not_kept)
 
     def _tell(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
         publications = session.publications
@@ -360,9 +301,7 @@ class PublicationIntake:
 
     def tell(self, session: Session) -> None:
         """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
-        own = session.publications
-        asks, own.asks_for_credit = own.asks_for_credit, False
-        if session.key in self._untold or (asks and own.told < own.acknowledged):
+        if session.key in self._untold:
             self._tell(session, [], [])
 
     def tick(self, former_ms: int) -> None:
@@ -395,7 +334,6 @@ class PublicationIntake:
         del self._durable[publications.key & SESSION_MASK]
         self._untold.pop(session.key, None)
         publications.next_sequence = None
-        publications.asks_for_credit = False
         publications.unacknowledged.clear()
         publications.sizes.clear()
         publications.refused = RefusedPublications()

@@ -142,7 +142,7 @@ class PublisherCredit:
         if last > own.credit_upto:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
         # The byte window may have shrunk after the client used it; the configured one is the contract.
-        if own.unacknowledged and own.flight_bytes + size > flow.publish_window_bytes:
+        if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > flow.publish_window_bytes:
             raise Refusal("over_credit", f"more than {flow.publish_window_bytes} bytes are unacknowledged")
         own.flight_bytes += size
         self.pool_bytes += size

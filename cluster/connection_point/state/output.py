@@ -4,27 +4,29 @@ from __future__ import annotations
 
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.membership import Membership
-from cluster.messages import ACCESS_POINT, Instruction, Message, Peer, Send, SendClient
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import ACCESS_POINT, Instruction, Message, Peer, Send
 from cluster.view.routing import access_point_of
 from cluster.wire import frames
-from cluster.wire.codec import encode_frame
 
 
 class Output(list[Instruction]):
     """The instructions that the current event has produced, in order. Parts append; the state machine takes them."""
 
-    __slots__ = ("_membership",)
+    __slots__ = ("_connections", "_membership")
 
-    def __init__(self, membership: Membership) -> None:
+    def __init__(self, membership: Membership, table: ClientTable) -> None:
+        self._connections = table.connections
         self._membership = membership
 
-    def write(self, session: Session, frame: frames.Frame) -> None:
+    def write(self, session: Session, frame: frames.ServerFrame) -> None:
         """Send a frame to the session's client, if it is connected."""
-        if session.connection is None:
+        connection = None if session.connection is None else self._connections.get(session.connection)
+        if connection is None:
             return
         if session.greeting is not None and isinstance(frame, frames.Ping | frames.Move):
             return  # Welcome must come first. A skipped Ping or Move is repeated later, or is not needed.
-        self.append(SendClient(session.connection, encode_frame(frame)))
+        connection.endpoint.send(frame)
 
     def relay(self, message: Message) -> None:
         """Send a message to other connection points, through an access point."""

@@ -16,12 +16,12 @@ from cluster.users.publishing_rights import PublishingRights
 
 def will_reserves_credit():
     """A will takes one place of the window, so a window of 1 is closed and is never renewed."""
-    original = Publishing._has_credit
+    original = Publishing.allow
 
-    def has_credit(self, size):
-        return original(self, size) and (self._will is None or self._next < self._window_upto)
+    def allow(self, upto, window, window_bytes):
+        original(self, upto, window - (self._will is not None), window_bytes)
 
-    return patch.object(Publishing, "_has_credit", has_credit)
+    return patch.object(Publishing, "allow", allow)
 
 
 def payload_not_bound():

@@ -1,4 +1,4 @@
-"""Many small devices: the direct paths give what the general ones give, and periodic work reaches every connection."""
+"""Many small devices: the fast codecs give what the general ones give, and periodic work reaches every connection."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 
 from cluster.config import ClientLimits, Config, Flow
 from cluster.connection_point.clients.sweep import Sweep
-from cluster.connection_point.mqtt.direct_intake import DirectIntake
 from cluster.messages import (
     COORDINATOR_PEER,
     MATCHER,
@@ -26,6 +25,7 @@ from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import Link
 from cluster.mqtt.packets import (
+    ConnackPacket,
     ConnectPacket,
     Properties,
     PubackPacket,
@@ -35,7 +35,9 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reader import PacketReader
+from cluster.mqtt.reasons import Reason
 from cluster.testing.assembly import Assembly
 
 
@@ -114,13 +116,12 @@ def all_received(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_direct_paths_change_nothing_that_clients_get(seed, monkeypatch):
-    direct = all_received(seed)
-    monkeypatch.setattr(DirectIntake, "publish", lambda *_: False)
-    monkeypatch.setattr(DirectIntake, "consumed", lambda *_: False)
+def test_the_fast_codecs_change_nothing_that_clients_get(seed, monkeypatch):
+    fast = all_received(seed)
+    monkeypatch.setattr(PlainReader, "read", lambda *_: None)
     monkeypatch.setattr(Exchanges, "takes_plain", False)
-    assert len(direct[0][0]) > 50
-    assert direct == all_received(seed)
+    assert len(fast[0][0]) > 50
+    assert fast == all_received(seed)
 
 
 def test_flat_payloads_are_read_like_any_other(monkeypatch):
@@ -162,6 +163,28 @@ def test_a_device_with_little_credit_loses_nothing_and_keeps_its_order_while_a_m
     assert [packet.payload for packet in fleet.got(0)] == [*payloads, b"gone"]
     assert [packet.packet_id for packet in fleet.got(1, PubackPacket)] == list(range(9, 150, 10))
     assert fleet.gauges()["unacknowledged_bytes"] == fleet.gauges()["in_flight"] == 0
+
+
+@pytest.mark.parametrize("sizes", [[1], [700], [1, 1, 5000], [1999, 1, 2001]])
+def test_a_device_out_of_credit_gets_more_without_a_tick(sizes):
+    fleet = Fleet(1, Flow(publish_window=7, publish_window_bytes=4000, publish_floor_bytes=4000))
+    payloads = [b"x" * size for size in sizes] * 40
+    fleet.send({1: b"".join(encode(PublishPacket("t", payload), 5) for payload in payloads)})
+    fleet.settle()
+    assert [packet.payload for packet in fleet.got(0)] == payloads
+
+
+def test_a_keep_alive_timeout_does_not_set_the_clock_back():
+    fleet = Fleet(1, keep_alive=2)
+    fleet.wait(5000)
+    assert fleet.closed == {1}
+    assert fleet.assembly.roles[fleet.peer].machine.parts.clock.time_us == 1000 * fleet.now_ms
+
+
+def test_an_oversized_login_is_refused():
+    fleet = Fleet(1, username="anna", password=b"x" * 5000)
+    assert [packet.reason for packet in fleet.got(1, ConnackPacket)] == [Reason.PACKET_TOO_LARGE]
+    assert fleet.closed == {1}
 
 
 def test_a_burst_of_several_windows_is_written_without_waiting_for_a_tick():

@@ -50,7 +50,7 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
         if found is not None:
             taken += 1
             (packet,) = packets
-            assert found == (general._pack(packet), packet.packet_id)
+            assert found == (packet, general._pack(packet))
             assert (packet.retain, packet.qos, reader.pending) == (False, packet.packet_id > 0, 0)
     assert taken > 300
 

@@ -6,8 +6,6 @@ from another connection point gets a runner with the next look; the coordinator 
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
@@ -15,7 +13,9 @@ from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.endpoint import ClientEndpoint
 from cluster.connection_point.clients.login import Login
+from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
@@ -28,21 +28,14 @@ from cluster.errors import FilterError
 from cluster.messages import (
     COORDINATOR_PEER,
     Again,
-    ClientBytes,
-    CloseClient,
     ConditionReport,
     Definition,
     Definitions,
     DefinitionsInForce,
-    Instruction,
-    PauseClient,
-    ResumeClient,
     Send,
-    SendClient,
     StartCondition,
 )
 from cluster.wire import frames
-from cluster.wire.codec import decode_server_frame, encode_frame
 from cluster.wire.results import PUBLISHER_PREFIX
 
 FIRST_CONNECTION: Final = -(1 << 40)
@@ -51,9 +44,24 @@ LOOK_MS: Final = 250
 RECEIVE_WINDOW: Final = 256
 MAX_DELIVER: Final = 1 << 30
 """A result never goes to the dead letters."""
-UNLIMITED_FRAME_BYTES: Final = 1 << 30
 
-_FOR_CLIENTS = (SendClient, CloseClient, PauseClient, ResumeClient)
+
+class ConditionEndpoint(ClientEndpoint):
+    """Buffers the frames for a condition's runner until the end of the round."""
+
+    def __init__(self, runner: ConditionRunner, out: Output) -> None:
+        self.runner = runner
+        self._out = out
+        self.inbox: list[frames.ServerFrame] = []
+        self.is_closed = False
+
+    def send(self, frame: frames.ServerFrame) -> None:
+        if not self.inbox:
+            self._out.append(Again())
+        self.inbox.append(frame)
+
+    def close(self) -> None:
+        self.is_closed = True
 
 
 class RunningConditions:
@@ -77,7 +85,7 @@ class RunningConditions:
         connections: Connections,
         login: Login,
         validity: Validity,
-        take: Callable[[ClientBytes], None],
+        turns: Turns,
     ) -> None:
         self._clock = clock
         self._table = table
@@ -90,7 +98,7 @@ class RunningConditions:
         self._login = login
         self._validity = validity
         self._config = config
-        self._take = take
+        self._turns = turns
         self._limits = ResultLimits(
             config.filter_limits,
             config.client_limits.attributes,
@@ -98,8 +106,7 @@ class RunningConditions:
             1000 * config.folding.forget_s,
             1000 * config.valid.for_s_max,
         )
-        self.runners: dict[int, ConditionRunner] = {}
-        self._written: deque[SendClient | CloseClient] = deque()
+        self._endpoints: dict[int, ConditionEndpoint] = {}
         self._definitions: dict[str, Definition] = {}
         self._version = 0
         self._next_connection = FIRST_CONNECTION
@@ -130,11 +137,11 @@ class RunningConditions:
         if self._version and self._clock.now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = self._clock.now_ms
             self._look()
-            for runner in self.runners.values():
-                self._report(runner.report)
+            for endpoint in self._endpoints.values():
+                self._report(endpoint.runner.report)
 
     def _connected(self) -> set[str]:
-        return {one.definition.name for number, one in self.runners.items() if number in self._table.connections}
+        return {one.runner.definition.name for one in self._endpoints.values() if not one.is_closed}
 
     def _is_gone(self, name: str, generation: int) -> bool:
         """Tell whether a generation was removed or replaced. One above the version is newer than the list here."""
@@ -143,12 +150,11 @@ class RunningConditions:
 
     def _look(self) -> None:
         """Remove the runners, sessions and valid results of generations that are gone; connect the other sessions."""
-        for number, runner in self.runners.items():
-            if number in self._table.connections and self._is_gone(
-                runner.definition.name, runner.definition.generation
-            ):
+        for number, endpoint in self._endpoints.items():
+            definition = endpoint.runner.definition
+            if not endpoint.is_closed and self._is_gone(definition.name, definition.generation):
                 self._connections.forget(self._table.connections[number])
-                self._out.append(CloseClient(number))
+                endpoint.close()
         connected = self._connected()
         for client_id in self._resident_sessions.client_ids:
             name = client_id.removeprefix(PUBLISHER_PREFIX)
@@ -172,9 +178,10 @@ class RunningConditions:
             self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
             return
         self._next_connection -= 1
-        self.runners[self._next_connection] = runner
+        endpoint = self._endpoints[self._next_connection] = ConditionEndpoint(runner, self._out)
         # The connection may do everything; the definer's permission is a part of the condition's filter.
-        connection = self._connections.open_inside(self._next_connection)
+        connection = self._connections.new(self._next_connection, endpoint)
+        self._connections.add(connection)
         hello = frames.Hello(
             frames.VERSION,
             PUBLISHER_PREFIX + definition.name,
@@ -198,35 +205,18 @@ class RunningConditions:
 
     # Frames ------------------------------------------------------------------------------------------------------
 
-    def intercept(self, out: list[Instruction]) -> list[Instruction]:
-        """Keep the instructions for runners' connections until `step`; return the others."""
-        rest: list[Instruction] = []
-        count = len(self._written)
-        for instruction in out:
-            if not isinstance(instruction, _FOR_CLIENTS) or instruction.connection > FIRST_CONNECTION:
-                rest.append(instruction)
-            elif isinstance(instruction, SendClient | CloseClient):
-                self._written.append(instruction)
-        if len(self._written) > count:
-            rest.append(Again())
-        return rest
-
     def step(self) -> None:
-        """Give the runners what was written to them, and have the machine handle their answers."""
-        while self._written:
-            instruction = self._written.popleft()
-            if isinstance(instruction, CloseClient):
-                del self.runners[instruction.connection]
-            else:
-                self._give(instruction.connection, decode_server_frame(instruction.data[4:]))
-
-    def _give(self, number: int, frame: frames.ServerFrame) -> None:
-        runner = self.runners[number]
-        former = runner.report
-        answers = runner.receive(frame, self._clock.time_us)
-        if runner.report != former:
-            self._report(runner.report)
-        connection = self._table.connections.get(number)
-        if answers and connection is not None:
-            connection.reader.limit = UNLIMITED_FRAME_BYTES  # a result is larger than its reading
-            self._take(ClientBytes(number, b"".join(map(encode_frame, answers)), self._clock.time_us))
+        """Pass the buffered frames to the runners, and submit their replies."""
+        if not self._endpoints:
+            return
+        for number, endpoint in list(self._endpoints.items()):
+            runner, inbox, endpoint.inbox = endpoint.runner, endpoint.inbox, []
+            for frame in inbox:
+                former = runner.report
+                replies = runner.receive(frame, self._clock.time_us)
+                if runner.report != former:
+                    self._report(runner.report)
+                if replies and not endpoint.is_closed:
+                    self._turns.submit(self._table.connections[number], replies)
+            if endpoint.is_closed and not endpoint.inbox:
+                del self._endpoints[number]

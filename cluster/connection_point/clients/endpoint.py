@@ -1,0 +1,64 @@
+"""The interface between a connection point and every kind of client. Both directions carry frame objects.
+
+    kind                endpoint              translates frames to and from
+    SDK socket          `SdkEndpoint`         length-prefixed msgpack
+    MQTT socket         `MqttEndpoint`        MQTT packets
+    forwarded client    `ForwardedEndpoint`   messages to and from the connection point that has the socket
+    condition           `ConditionEndpoint`   calls to the condition's runner
+
+An endpoint passes its client's frames to `Turns.submit`. The connection point replies by calling `send`.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+
+from cluster.wire.frames import ClientFrame, ServerFrame
+
+
+class ClientEndpoint(ABC):
+    """The connection point's handle on one client.
+
+    These methods are called in the middle of other work, so they must not call back into the connection point. An
+    endpoint buffers the frames that they trigger, and submits them later.
+    """
+
+    __slots__ = ()
+
+    @abstractmethod
+    def send(self, frame: ServerFrame) -> None:
+        """Send a frame to the client. Frames for different clients may share their columns; do not modify them."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close the connection after the frames sent so far."""
+
+    def set_paused(self, paused: bool) -> None:  # noqa: B027
+        """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
+
+    def connection_ended(self) -> Sequence[ClientFrame]:
+        """Handle the end of the connection. Return the frames to process before the session ends: an MQTT will."""
+        return ()
+
+    @property
+    def discards_durable_session(self) -> bool:
+        """Whether logging in ends a durable session with the same client id, as an MQTT clean start does."""
+        return False
+
+
+class SocketEndpoint(ClientEndpoint):
+    """An endpoint whose client has a socket at this connection point."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def received(self, data: bytes) -> None:
+        """Handle bytes read from the socket."""
+
+    @abstractmethod
+    def disconnected(self) -> None:
+        """Handle the loss of the socket."""
+
+    def set_full(self, full: bool) -> None:
+        """Handle the socket's write buffer filling up or draining."""
