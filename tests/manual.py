@@ -1,33 +1,42 @@
-"""Tables of the manuals that are made from the code, between `<!-- NAME:begin -->` and `<!-- NAME:end -->`."""
+"""Reads the pages of the manual in docs/, for the tests that execute their examples."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+DOCS = ROOT / "docs"
 
 
-def check(manual: str, name: str, table: str, module: str) -> None:
-    """Assert that a manual has this table.
-
-    manual: its path in the project.
-    module: the one that writes the table when it is run.
-    """
-    assert _parts(manual, name)[1] == table, f"{manual} is out of date; `python -m {module}` brings it up to date"
+def page(name: str) -> str:
+    """Return the text of a page, given its path below docs/."""
+    return (DOCS / name).read_text(encoding="utf-8")
 
 
-def renew(manual: str, name: str, table: str) -> None:
-    """Write the table into the manual."""
-    before, _, after = _parts(manual, name)
-    (ROOT / manual).write_text(f"{before}{table}{after}", encoding="utf-8")
+def marked(name: str, marker: str) -> str:
+    """Return the part of a page between `<!-- MARKER:begin -->` and `<!-- MARKER:end -->`."""
+    found = re.search(rf"<!-- {marker}:begin -->\n(.*)<!-- {marker}:end -->", page(name), re.DOTALL)
+    assert found, f"docs/{name} has no part marked {marker!r}"
+    return found[1]
 
 
-def _parts(manual: str, name: str) -> tuple[str, str, str]:
-    """Return the text up to the table, the table, and the text from its end on."""
-    begin, end = f"<!-- {name}:begin -->\n", f"\n<!-- {name}:end -->"
-    text = (ROOT / manual).read_text(encoding="utf-8")
-    assert begin in text, f"{manual} has no {begin}"
-    assert end in text, f"{manual} has no {end}"
-    before, _, rest = text.partition(begin)
-    table, _, after = rest.partition(end)
-    return before + begin, table, end + after
+def blocks(text: str, language: str) -> list[str]:
+    """Return the contents of the fenced code blocks in one language."""
+    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+
+
+def table(text: str, *heading: str) -> list[list[str]]:
+    """Return the rows of all tables that have this heading."""
+    bodies = re.findall(re.escape(f"| {' | '.join(heading)} |") + r"\n\|[-:|]+\n((?:\|.*\n)+)", text)
+    assert bodies, f"no table has the heading {heading}"
+    return [[cell.strip() for cell in row.strip("|").split(" | ")] for body in bodies for row in body.splitlines()]
+
+
+def code(cell: str) -> str:
+    """Return the text of a Markdown code span, which may be fenced by any number of backticks."""
+    found = re.fullmatch(r"(`+)(.*?)\1", cell.strip(), re.DOTALL)
+    assert found, cell
+    inside = found[2]
+    padded = len(inside) > 2 and inside[0] == inside[-1] == " "
+    return inside[1:-1] if padded else inside

@@ -1,28 +1,24 @@
-"""The map of the rooms in `cluster/README.md` names files that exist, and rooms list all their files."""
+"""The architecture page names every package, and the larger packages list all their files in `__init__.py`."""
 
 import re
-from pathlib import Path
 
 import pytest
 
-CLUSTER = Path(__file__).parents[1] / "cluster"
-ROOMS = (
-    *("connection_point/delivery/queue",),
-    *("client", "coordinator", "folding", "index", "language", "spark"),
-)
+from tests.manual import ROOT, page
+
+MAPPED = ("connection_point/delivery/queue", "client", "coordinator", "folding", "index", "language", "spark")
 
 
-def test_the_map_names_what_exists() -> None:
-    text = (CLUSTER / "README.md").read_text(encoding="utf-8")
-    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", text))
-    assert len(named) > 30, "the map is gone"
-    missing = sorted(name for name in named if not any((root / name).exists() for root in (CLUSTER, CLUSTER.parent)))
-    assert not missing, f"cluster/README.md names {missing}"
+def test_the_architecture_page_names_every_package():
+    packages = [str(path.parent.relative_to(ROOT)) for path in (ROOT / "cluster").glob("*/__init__.py")]
+    text = page("internals/architecture.md")
+    assert packages
+    assert [package for package in packages if f"`{package}/`" not in text] == []
 
 
-@pytest.mark.parametrize("room", ROOMS)
-def test_a_room_lists_its_files(room: str) -> None:
-    folder = CLUSTER / room
+@pytest.mark.parametrize("package", MAPPED)
+def test_a_package_lists_its_files(package):
+    folder = ROOT / "cluster" / package
     listed = re.findall(r"^    (\w+)/? {2,}\S", (folder / "__init__.py").read_text(encoding="utf-8"), re.MULTILINE)
     there = {one.stem for one in folder.iterdir() if one.stem != "__init__" and (one.suffix == ".py" or one.is_dir())}
-    assert sorted(there - {"__pycache__"}) == sorted(set(listed) & there), f"{room}/__init__.py is out of date"
+    assert sorted(there - {"__pycache__"}) == sorted(set(listed) & there), f"{package}/__init__.py is out of date"

@@ -60,18 +60,6 @@ def as_yaml() -> str:
     return "\n".join([*lines, ""])
 
 
-def as_table() -> str:
-    """Return the defaults as a Markdown table, for the manual."""
-    lines = ["| key | default | meaning |", "|---|---|---|"]
-    for section in sections():
-        if section.key:
-            lines.append(f"| **`{section.key}:`** | | **{section.meaning}** |")
-        for setting in section.settings:
-            remark = f" ({setting.remark})" if setting.remark else ""
-            lines.append(f"| `{setting.key}` | `{setting.value}`{remark} | {setting.meaning} |")
-    return "\n".join(lines)
-
-
 def _section(key: str, settings: Settings) -> Section:
     head, *paragraphs = re.split(r"\n+(?=\w+: )", inspect.getdoc(type(settings)) or "")
     meanings = dict(" ".join(paragraph.split()).split(": ", 1) for paragraph in paragraphs)

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests import manual
 from autoscaler.controller import Controller, Memory, ResizeRequest
 from autoscaler.explain import document, text_of
 from autoscaler.grid import Grid
@@ -19,7 +20,6 @@ from autoscaler.policy import ScalingPolicy
 from autoscaler.stages.effectiveness import Block
 from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
 
-README = Path(__file__).parents[3] / "autoscaler" / "README.md"
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})
 CALM = seen({"matcher": 2}, busy={"matcher": 0.5})
 AHEAD_S = 92 * 86_400.0
@@ -238,7 +238,7 @@ def test_explain_reads_well() -> None:
     assert text == EXPLAINED, text
 
 
-def test_the_readme_shows_it() -> None:
+def test_the_manual_shows_it() -> None:
     headline, _, rest = EXPLAINED.partition("\n\n")
     assert f"{headline}\n\n{rest.partition(chr(10) * 2)[2]}" in README.read_text(encoding="utf-8")
 

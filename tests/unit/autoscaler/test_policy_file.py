@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import yaml
 
+from tests import manual
 from autoscaler.model.costs import Interest
 from autoscaler.policy import ScalingPolicy, SplitMerge, Utilization
 from autoscaler.policy_file import PolicyFileError, json_schema, load_policy, policy_of
@@ -71,9 +72,8 @@ def test_a_policy_is_read() -> None:
     assert policy.layers.of("access_point") is None
 
 
-def test_the_example_in_the_readme_holds() -> None:
-    readme = (CONFIGS.parent / "autoscaler" / "README.md").read_text()
-    example = readme[readme.index("apiVersion: kittiwake/v1\n") :].partition("```")[0]
+def test_the_example_in_the_manual_holds() -> None:
+    (example,) = manual.blocks(manual.page("reference/policies.md"), "yaml")
     matcher = policy_of(example.encode()).layers.of("matcher")
     assert matcher is not None
     assert len(matcher.triggers) == 4

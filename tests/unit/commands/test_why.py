@@ -1,4 +1,4 @@
-"""`kittiwake why`: what it reads, asks and prints, how it ends; and the README's examples of it."""
+"""`kittiwake why`: what it reads, asks and prints, how it ends; and the REmanual's examples of it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ import pytest
 from click.testing import CliRunner, Result
 
 import actors.commands.admin_client
+from tests import manual
 from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse
 from cluster.testing import LocalCluster
 
-README = Path(__file__).parents[3] / "actors" / "README.md"
+MANUAL = manual.marked("how-to/troubleshooting.md", "why")
 
 SUBSCRIBER: dict[str, Any] = {
     "client_id": "lab",
@@ -245,15 +246,12 @@ def test_no_cluster_is_no_mismatch(tmp_path: Path) -> None:
     assert "no cluster 'local' runs here" in result.stderr
 
 
-# The README ----------------------------------------------------------------------------------------------------------
+# The REmanual ----------------------------------------------------------------------------------------------------------
 
 
 def examples() -> list[tuple[str, str]]:
-    """Return the commands of the README's section and what it shows that they print."""
-    text = README.read_text(encoding="utf-8")
-    found = re.search(r"<!-- why:begin -->\n(.*)<!-- why:end -->", text, re.DOTALL)
-    assert found is not None
-    blocks = re.findall(r"```console\n(.*?)```", found[1], re.DOTALL)
+    """Return the commands of the REmanual's section and what it shows that they print."""
+    blocks = manual.blocks(MANUAL, "console")
     return [
         (command, output)
         for block in blocks
@@ -270,12 +268,12 @@ def run_example(command: str) -> str:
     return why(*words[2:], stdin=stdin).stdout
 
 
-def test_the_first_example_of_the_readme() -> None:
+def test_the_first_example_of_the_manual() -> None:
     command, output = examples()[0]
     assert run_example(command) == output
 
 
-def test_the_second_example_of_the_readme(admin: FakeAdmin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_second_example_of_the_manual(admin: FakeAdmin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     command, output = examples()[1]
 
     async def cluster_says() -> dict[str, Any]:
@@ -295,11 +293,10 @@ def test_the_second_example_of_the_readme(admin: FakeAdmin, tmp_path: Path, monk
     assert admin.asked == [({"station": "Pza. de Espana", "no2": 38.0}, asked)]
 
 
-def test_the_readme_names_every_code() -> None:
+def test_the_manual_names_every_code() -> None:
     import cluster.verdict
 
     codes = set(re.findall(r'Verdict\(\s*"(\w+)"', Path(cluster.verdict.__file__).read_text(encoding="utf-8")))
     assert len(codes) > 10
-    text = README.read_text(encoding="utf-8").partition("<!-- why:begin -->")[2].partition("<!-- why:end -->")[0]
-    assert codes <= set(re.findall(r"`(\w+)`", text))
+    assert codes <= set(re.findall(r"`(\w+)`", MANUAL))
     assert codes <= set(re.findall(r"^    (\w+) ", cluster.verdict.__doc__ or "", flags=re.M))

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 import yaml
 
+from tests import manual
 from cluster.conditions.publication import ResultLimits, ResultWriter
 from cluster.folding.keys import key_values
 from cluster.folding.query_parser import parse_query
@@ -258,9 +259,7 @@ def test_a_role_that_grants_a_condition_without_its_restriction_is_warned_about(
 
 @conversation
 async def test_the_example_of_the_manual():
-    manual = (Path(__file__).parents[3] / "cluster/conditions/README.md").read_text()
-    blocks = manual.split("<!-- alarms:")[1].split("```yaml")[1:]
-    config, file = (yaml.safe_load(block.partition("```")[0]) for block in blocks)
+    config, file = map(yaml.safe_load, manual.blocks(manual.marked("reference/conditions.md", "alarms"), "yaml"))
     document = users() | {"users": {"boss": {"role": "operator"}, "acme": {"role": "customer"}}}
     document["roles"] |= file["roles"]
     async with (

@@ -1,4 +1,4 @@
-"""Each policy with a client that does not read, through the SDK and the real machines; the README's table, executed."""
+"""Each policy with a client that does not read, through the SDK and the real machines; the REmanual's table, executed."""
 
 from __future__ import annotations
 
@@ -17,22 +17,14 @@ from cluster.config import Config, Flow
 from cluster.messages import CONNECTION_POINT
 from cluster.testing import LocalCluster
 from tests.unit.conversation import conversation
-from tests.unit.language.test_readme_semantics import code
+from tests.manual import code, marked, table
 
-README = Path(__file__).parents[4] / "cluster" / "client" / "README.md"
+MANUAL = marked("reference/sdk.md", "policies")
 SMALL = Config(flow=Flow(queue_messages=3))
 QUICK = (0.0, 0.01)
 
 
-def rows() -> list[list[str]]:
-    """Return the README's table of policies."""
-    section = re.search(r"<!-- policies:begin -->\n(.*)<!-- policies:end -->", README.read_text("utf-8"), re.DOTALL)
-    assert section is not None
-    lines = [line for line in section[1].splitlines() if line.startswith("| `")]
-    return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in lines]
-
-
-ROWS = rows()
+ROWS = table(MANUAL, "policy", "when the queue is full", "the client receives", "`dropped`")
 PUBLISHED = ["A1", "A2", "B3", "A4", "A5", "C6", "A7"]
 
 
@@ -59,12 +51,11 @@ async def read(stream: Stream, count: int) -> list[str]:
 def test_the_table_has_all_policies() -> None:
     names = [code(row[0].removesuffix("(default)")).partition("(")[0] for row in ROWS]
     assert names == ["block", "drop_oldest", "drop_newest", "latest_per_key", "disconnect"]
-    text = README.read_text("utf-8")
-    assert f"`{' '.join(PUBLISHED)}` are published" in text
+    assert f"`{' '.join(PUBLISHED)}` are published" in MANUAL
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0])
-def test_the_readme_s_table(row: list[str]) -> None:
+def test_the_manual_s_table(row: list[str]) -> None:
     policy = code(row[0].removesuffix("(default)"))
     gets, dropped = code(row[2]).split(), ast.literal_eval(code(row[3]))
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import manual
 from cluster import RejectedError
 from cluster.client import Client, Subscription
 from cluster.config import Config, Flow, Layers, ValidSettings
@@ -44,12 +45,11 @@ def gauge(cluster: LocalCluster, name: str) -> int:
     return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)
 
 
-README = Path(__file__).parents[4] / "cluster" / "client" / "README.md"
 
 
 @conversation
-async def test_the_example_of_the_readme_prints_what_it_says() -> None:
-    text = README.read_text(encoding="utf-8").partition("<!-- valid:begin -->")[2].partition("<!-- valid:end -->")[0]
+async def test_the_example_of_the_manual_prints_what_it_says() -> None:
+    text = manual.marked("reference/sdk.md", "valid")
     code = text.partition("```python\n")[2].partition("```")[0].replace("from kittiwake import connect\n", "")
     said = [line.partition("  # ")[2] for line in code.splitlines() if "print(" in line]
     printed: list[str] = []
@@ -60,7 +60,7 @@ async def test_the_example_of_the_readme_prints_what_it_says() -> None:
             "print": lambda *what: printed.append(" ".join(map(str, what))),
         }
         body = "async def example():\n" + "".join(f"    {line}\n" for line in code.splitlines())
-        exec(compile(body, "README.md", "exec"), names)
+        exec(compile(body, "example", "exec"), names)
         await names["example"]()  # type: ignore[operator]
         assert gauge(local, "valid_publications") == 1
     assert printed == said

@@ -1,0 +1,205 @@
+"""Generates the reference pages from the source: `python -m tests.docs.generate`.
+
+Each page in PAGES has a written introduction. Only the part between its `generated` markers is replaced.
+"""
+
+from __future__ import annotations
+
+import ast
+import copy
+import inspect
+import json
+import textwrap
+import typing
+
+import click
+import msgspec
+
+from actors.cli import main
+from actors.commands.settings import sections
+from autoscaler.policy import ScalingPolicy
+from cluster import sdk
+from cluster.config import Settings
+from cluster.messages import COORDINATOR
+from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
+from cluster.users.document import Role, User
+from cluster.users.directory import Hook
+from cluster.users.tokens import Tokens
+from cluster.wire import frames
+from tests import manual
+from tests.docs.docstrings import definition, described, markdown, own_bases, table
+
+NOTICE = "<!-- Written by `python -m tests.docs.generate`. To change this part, edit the source. -->"
+SOURCES = {"connection_point": "CP", "access_point": "AP", "matcher": "M", "exit_point": "EP", COORDINATOR: "C"}
+MQTT_TAGS = {*range(30, 40), *range(95, 100)}
+"""Tags of the frames that only the broker's MQTT front end uses."""
+
+
+def configuration():
+    for section in sections():
+        yield f"## {section.key or 'Top level'}"
+        yield section.meaning if section.key else ""
+        rows = [
+            (f"`{one.key}`", f"`{one.value}`" + (f" ({one.remark})" if one.remark else ""), one.meaning)
+            for one in section.settings
+        ]
+        yield table(("key", "default", "description"), rows)
+
+
+def metrics():
+    rows = []
+    for metric in METRICS:
+        labels = metric.labels[2:] if metric.labels[:2] == SLICE_LABELS else metric.labels
+        name = f"`{metric.name.removeprefix(PREFIX)}`" + (f" `{{{', '.join(labels)}}}`" if labels else "")
+        rows.append((name, metric.kind.value, " ".join(SOURCES[layer] for layer in metric.layers), metric.help))
+    yield table(("metric", "type", "source", "description"), rows)
+
+
+def commands(command=main, name="kittiwake", parent=None):
+    context = click.Context(command, parent, name, terminal_width=116, max_content_width=116)
+    yield f"{'###' if parent and parent.parent else '##'} {context.command_path}"
+    yield "```text\n" + "\n".join(line.rstrip() for line in command.get_help(context).splitlines()) + "\n```"
+    if isinstance(command, click.Group):
+        for child in command.list_commands(context):
+            yield from commands(command.get_command(context, child), child, context)
+
+
+def _default(field):
+    if field.required:
+        return "required"
+    value = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+    if isinstance(value, Settings):
+        return ""
+    return f"`{json.dumps(list(value) if isinstance(value, bytes) else msgspec.to_builtins(value))}`"
+
+
+def _nested(annotation):
+    """Yield the structs that a type annotation contains."""
+    if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
+        yield annotation
+    for argument in typing.get_args(annotation):
+        yield from _nested(argument)
+
+
+def _keys(path, kind, seen):
+    """Yield the keys of one section of a YAML file, and then those of its subsections."""
+    tag = kind.__struct_config__.tag
+    title = f"`{path}`" + (f", type `{tag}`" if tag else "") if path else "Top level"
+    yield f"### {title}"
+    if kind in seen:
+        yield f"This section has the same keys as {seen[kind]}."
+        return
+    seen[kind] = title
+    summary, descriptions = described(kind)
+    fields = msgspec.structs.fields(kind)
+    yield markdown(summary)
+    rows = [(f"`{one.name}`", _default(one), descriptions.get(one.name, "")) for one in fields]
+    yield table(("key", "default", "description"), rows)
+    for field in fields:
+        for inner in _nested(field.type):
+            if issubclass(inner, Settings) and not (inner in seen and inner.__struct_config__.tag):
+                yield from _keys(f"{path}.{field.name}".lstrip("."), inner, seen)
+
+
+def users():
+    for path, kind in {"roles.NAME": Role, "users.NAME": User, "tokens": Tokens, "hook": Hook}.items():
+        yield from _keys(path, kind, {})
+
+
+def policies():
+    yield from _keys("", ScalingPolicy, {})
+
+
+def _frame(kind):
+    tag = kind.__struct_config__.tag
+    summary, descriptions = described(kind)
+    yield f"### {kind.__name__}" + (f" (tag {tag})" if tag else "")
+    yield markdown(summary)
+    types = inspect.get_annotations(kind)
+    if fields := msgspec.structs.fields(kind):
+        rows = [
+            (f"`{one.name}`", f"`{types[one.name]}`", _default(one), descriptions.get(one.name, "")) for one in fields
+        ]
+        yield table(("field", "type", "default", "description"), rows)
+
+
+def wire_protocol():
+    yield f"The protocol version is {frames.VERSION}."
+    nested = {}
+    for title, union in {"client": frames.ClientFrame, "broker": frames.ServerFrame}.items():
+        yield f"## Frames sent by the {title}"
+        for kind in typing.get_args(union):
+            if kind.__struct_config__.tag not in MQTT_TAGS:
+                yield from _frame(kind)
+                nested |= {inner: None for field in msgspec.structs.fields(kind) for inner in _nested(field.type)}
+    yield "## Nested structures"
+    yield "These structures are encoded as arrays without a tag."
+    for kind in nested:
+        yield from _frame(kind)
+
+
+def _signature(node):
+    node = copy.deepcopy(node)
+    node.args.args = [argument for argument in node.args.args if argument.arg not in {"self", "cls"}]
+    returns = f" -> {ast.unparse(node.returns)}" if node.returns else ""
+    if {"property", "cached_property"} & set(map(ast.unparse, node.decorator_list)):
+        return node.name + returns.replace(" ->", ":")
+    prefix = "async " if isinstance(node, ast.AsyncFunctionDef) else ""
+    # Break lines only between parameters.
+    text = f"{prefix}{node.name}({ast.unparse(node.args)}){returns}".replace(" ", "\0").replace(",\0", ", ")
+    return textwrap.fill(text, 116, subsequent_indent="    ", break_on_hyphens=False).replace("\0", " ")
+
+
+def _function(node):
+    yield f"```python\n{_signature(node)}\n```"
+    yield markdown(ast.get_docstring(node))
+
+
+def sdk_api():
+    items = [getattr(sdk, name) for name in sdk.__all__]
+    yield "## Functions"
+    for function in filter(inspect.isfunction, items):
+        yield f"### {function.__name__}"
+        yield from _function(definition(function))
+    classes = [item for item in items if isinstance(item, type) and own_bases(item)]
+    for kind in sorted(classes, key=lambda one: (issubclass(one, Exception), one.__name__.startswith("Blocking"))):
+        summary, descriptions = described(kind)
+        yield f"## {kind.__name__}"
+        yield markdown(summary)
+        yield "\n".join(f"* `{name}`: {text}" for name, text in descriptions.items() if not name.startswith("_"))
+        public = [base for base in own_bases(kind)[1:] if base in classes]
+        if public:
+            yield f"Inherits from [`{public[0].__name__}`](#{public[0].__name__.lower()})."
+        methods = {
+            node.name: node
+            for base in reversed(own_bases(kind))
+            if not any(issubclass(documented, base) for documented in public)
+            for node in definition(base).body
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_")
+        }
+        for name, node in methods.items():
+            yield f"### {kind.__name__}.{name}"
+            yield from _function(node)
+
+
+PAGES = {
+    "reference/commands.md": commands,
+    "reference/configuration.md": configuration,
+    "reference/metrics.md": metrics,
+    "reference/policies.md": policies,
+    "reference/sdk-api.md": sdk_api,
+    "reference/users.md": users,
+    "reference/wire-protocol.md": wire_protocol,
+}
+
+
+def current(name):
+    """Return a page with its generated part brought up to date."""
+    introduction, marker, _ = manual.page(name).partition("<!-- generated:begin -->\n")
+    assert marker, f"docs/{name} has no generated part"
+    return introduction + marker + "\n\n".join(filter(None, [NOTICE, *PAGES[name](), "<!-- generated:end -->\n"]))
+
+
+if __name__ == "__main__":
+    for name in PAGES:
+        (manual.DOCS / name).write_text(current(name), encoding="utf-8")

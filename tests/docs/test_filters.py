@@ -1,0 +1,54 @@
+"""Executes every example and every invalid filter on the page about filters."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.manual import code, page, table
+from cluster import FilterError, parse
+from cluster.language import Filter, as_filter, normal_matches
+
+TEXT = page("reference/filters.md")
+RESULTS = {"true": True, "false": False, "unknown": None}
+
+
+EXAMPLES = table(TEXT, "filter", "attributes", "result")
+REFUSALS = table(TEXT, "filter", "the error message contains")
+
+
+def test_the_page_has_the_tables() -> None:
+    assert len(EXAMPLES) >= 90
+    assert len(REFUSALS) >= 20
+    assert {row[2] for row in EXAMPLES} == set(RESULTS)
+
+
+@pytest.mark.parametrize("row", EXAMPLES, ids=lambda row: f"{row[0]} {row[1]}")
+def test_example(row: list[str]) -> None:
+    text, attributes = code(row[0]), json.loads(code(row[1]))
+    parsed = parse(text)
+    assert parsed.evaluate(attributes) is RESULTS[row[2]]
+    assert normal_matches(parsed.normal_form, attributes) is (RESULTS[row[2]] is True)
+    assert as_filter(parsed.to_json()) == parse(parsed.text) == parsed
+
+
+@pytest.mark.parametrize("row", REFUSALS, ids=lambda row: row[0])
+def test_refusal(row: list[str]) -> None:
+    with pytest.raises(FilterError) as caught:
+        parse(code(row[0]))
+    assert row[1] in caught.value.reason
+    assert caught.value.position is not None
+
+
+def test_the_spellings_agree() -> None:
+    from cluster import F
+
+    spellings = dict(table(TEXT, "form", "example"))
+    text = parse(code(spellings["text"]))
+    assert as_filter(eval(code(spellings["Python"]), {"F": F})) == text
+    start = code(spellings["JSON"]).removesuffix(", ...]}")
+    assert json.dumps(text.to_json()).startswith(start)
+    assert isinstance(text, Filter)

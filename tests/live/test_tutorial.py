@@ -1,0 +1,93 @@
+"""Runs the tutorial's commands in an empty folder, and compares their output with what the tutorial shows.
+
+The installation step is left out, and free ports replace the default ones.
+"""
+
+import csv
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.common.process import free_ports
+from tests.live.processes import PATIENCE_S, end, wait_for
+from tests.manual import blocks, page
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(
+        not (shutil.which("mosquitto_pub") and shutil.which("curl")), reason="apt-get install mosquitto-clients curl"
+    ),
+]
+
+
+class Terminal:
+    """Runs one block of shell commands in the background."""
+
+    def __init__(self, commands, folder, environment, name):
+        self._out, self._err = folder / f"{name}.out", folder / f"{name}.err"
+        with self._out.open("wb") as out, self._err.open("wb") as err:
+            self.process = subprocess.Popen(
+                ["bash", "-ec", commands], cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+            )
+
+    def wait_until_it_prints(self, text):
+        wait_for(lambda: text in self._err.read_text() or self.process.poll() is not None, self._err.read_text)
+        assert text in self._err.read_text()
+
+    def output(self):
+        assert self.process.wait(PATIENCE_S) == 0, self._err.read_text()
+        return self._out.read_text("utf-8-sig").splitlines()
+
+
+def test_from_a_device_to_an_alarm_to_a_chart(tmp_path):
+    port = free_ports(3)
+    text = page("start/tutorial.md").replace("1883", str(port + 1)).replace("7380", str(port + 2))
+    ports = f"client_port: {{port: {port}}}\nmqtt: {{port: {port + 1}}}\nweb: {{port: {port + 2}}}\n"
+    text = text.replace("name: tutorial\n", f"name: tutorial\n{ports}metrics: {{port: 0}}\n")
+    _install, up, device, subscribe, publish, define, watch, publish_more, download, stop = blocks(text, "sh")
+    reading, alarms = ([json.loads(line) for line in block.splitlines()] for block in blocks(text, "json"))
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "KITTIWAKE_URL": f"kittiwake://127.0.0.1:{port}",
+        "no_proxy": "127.0.0.1",
+    }
+    terminals = []
+
+    def start(commands):
+        terminals.append(Terminal(commands, tmp_path, environment, len(terminals)))
+        return terminals[-1]
+
+    try:
+        broker = start(up)
+        for line in blocks(text, "text")[0].splitlines():
+            broker.wait_until_it_prints(line.removesuffix("KEY"))
+        start(device).output()
+
+        subscriber = start(subscribe)
+        subscriber.wait_until_it_prints("subscribed")
+        start(publish).output()
+        assert [json.loads(line) for line in subscriber.output()] == reading
+
+        start(define).output()
+        subscriber = start(watch)
+        subscriber.wait_until_it_prints("subscribed")
+        start(publish_more).output()
+        results = [json.loads(line) for line in subscriber.output()]
+        assert [{key: result[key] for key in alarms[0]} for result in results] == alarms
+
+        def charted():
+            return [float(row["value"]) for row in csv.DictReader(start(download).output())]
+
+        published = [float(word) for word in (publish + publish_more).split() if word.isdigit()]
+        wait_for(lambda: charted() == published, lambda: f"the chart has {charted()}")
+
+        start(stop).output()
+        broker.output()
+    finally:
+        for terminal in terminals:
+            end(terminal.process)
