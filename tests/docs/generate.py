@@ -22,8 +22,8 @@ from cluster import sdk
 from cluster.config import Settings
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
-from cluster.users.document import Role, User
 from cluster.users.directory import Hook
+from cluster.users.document import Role, User
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from tests import manual

@@ -6,7 +6,6 @@ import ast
 import asyncio
 import json
 import re
-from pathlib import Path
 
 import yaml
 from click.testing import CliRunner
@@ -19,6 +18,7 @@ from cluster.admin import Admin
 from cluster.config import Config, config_from
 from cluster.mqtt.packets import PublishPacket
 from cluster.testing import LocalCluster
+from tests import manual
 from tests.unit.conditions.helpers import HIGH
 from tests.unit.conversation import conversation
 from tests.unit.mqtt.device import Device

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
-from pathlib import Path
 
 import pytest
 
-from tests.manual import code, page, table
 from cluster import FilterError, parse
 from cluster.language import Filter, as_filter, normal_matches
+from tests.manual import code, page, table
 
 TEXT = page("reference/filters.md")
 RESULTS = {"true": True, "false": False, "unknown": None}

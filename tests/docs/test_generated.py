@@ -21,4 +21,6 @@ def test_every_setting_has_a_description():
 
 def test_docstrings_become_markdown():
     docstring = "Do\nit.\n\n    do(1)\n\nArgs:\n    a: The first\n        one.\n    b: The second."
-    assert markdown(docstring) == "Do it.\n\n```text\ndo(1)\n```\n\n**Args:**\n\n* `a`: The first one.\n* `b`: The second."
+    assert (
+        markdown(docstring) == "Do it.\n\n```text\ndo(1)\n```\n\n**Args:**\n\n* `a`: The first one.\n* `b`: The second."
+    )

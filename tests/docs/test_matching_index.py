@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import re
 import struct
-from pathlib import Path
 
 from cluster.index import DecodedBatch, Index
 from cluster.index import layout as at

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 
 import yaml
 
-from tests import manual
 from cluster.config import config_from
 from cluster.mqtt.payloads import PayloadReader
-
+from tests import manual
 
 
 def test_payloads_have_these_attributes() -> None:

@@ -8,16 +8,15 @@ import json
 import os
 import re
 import shlex
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from tests import manual
 from actors.cli import main
 from cluster.config import Config, FoldingSettings, Timing
 from cluster.folding.query import OPTIONS, RULES
 from cluster.testing import LocalCluster
+from tests import manual
 from tests.unit.connection_point.durable.test_cluster import until
 from tests.unit.conversation import conversation
 

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests import manual
 from cluster.testing import LocalCluster
+from tests import manual
 from tests.unit.conversation import conversation
-
 
 
 def example(phrase: str) -> str:

@@ -9,8 +9,8 @@ import pytest
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from tests import manual
 from cluster.readings.generator import CityGenerator
+from tests import manual
 from tests.spark.query import CAME_TOO_LATE
 from tests.spark.rows import append, make_row
 

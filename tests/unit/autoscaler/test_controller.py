@@ -5,19 +5,18 @@ from __future__ import annotations
 import json
 import math
 import random
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from tests import manual
 from autoscaler.controller import Controller, Memory, ResizeRequest
 from autoscaler.explain import document, text_of
 from autoscaler.grid import Grid
 from autoscaler.inputs.signals import Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.stages.effectiveness import Block
+from tests import manual
 from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
 
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})
@@ -240,7 +239,7 @@ def test_explain_reads_well() -> None:
 
 def test_the_manual_shows_it() -> None:
     headline, _, rest = EXPLAINED.partition("\n\n")
-    assert f"{headline}\n\n{rest.partition(chr(10) * 2)[2]}" in README.read_text(encoding="utf-8")
+    assert f"{headline}\n\n{rest.partition(chr(10) * 2)[2]}" in manual.page("how-to/scale.md")
 
 
 def test_explain_as_json_is_whole() -> None:

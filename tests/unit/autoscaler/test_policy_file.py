@@ -10,12 +10,12 @@ import msgspec
 import pytest
 import yaml
 
-from tests import manual
 from autoscaler.model.costs import Interest
 from autoscaler.policy import ScalingPolicy, SplitMerge, Utilization
 from autoscaler.policy_file import PolicyFileError, json_schema, load_policy, policy_of
 from cluster.errors import ConfigError
 from cluster.yaml_lines import FILE_BYTES, NODES
+from tests import manual
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 READY = ("autoscaler.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml")

@@ -1,4 +1,4 @@
-"""`kittiwake why`: what it reads, asks and prints, how it ends; and the REmanual's examples of it."""
+"""`kittiwake why`: what it reads, asks and prints, how it ends; and the manual's examples of it."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse
 from cluster.testing import LocalCluster
+from tests import manual
 
 MANUAL = manual.marked("how-to/troubleshooting.md", "why")
 
@@ -246,11 +247,11 @@ def test_no_cluster_is_no_mismatch(tmp_path: Path) -> None:
     assert "no cluster 'local' runs here" in result.stderr
 
 
-# The REmanual ----------------------------------------------------------------------------------------------------------
+# The manual ----------------------------------------------------------------------------------------------------------
 
 
 def examples() -> list[tuple[str, str]]:
-    """Return the commands of the REmanual's section and what it shows that they print."""
+    """Return the commands of the manual's section and what it shows that they print."""
     blocks = manual.blocks(MANUAL, "console")
     return [
         (command, output)

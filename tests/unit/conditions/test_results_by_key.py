@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import random
-from pathlib import Path
 
 import msgspec
 import pytest
 import yaml
 
-from tests import manual
 from cluster.conditions.publication import ResultLimits, ResultWriter
 from cluster.folding.keys import key_values
 from cluster.folding.query_parser import parse_query
@@ -23,6 +21,7 @@ from cluster.users.secrets import stored_secret
 from cluster.wire.content import take_content
 from cluster.wire.frames import Facts
 from cluster.wire.results import PER_ATTRIBUTE, per_text
+from tests import manual
 from tests.properties.mqtt_world import MqttWorld
 from tests.unit.conditions.helpers import rest, valid
 from tests.unit.conversation import conversation

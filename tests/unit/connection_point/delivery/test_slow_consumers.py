@@ -1,11 +1,9 @@
-"""Each policy with a client that does not read, through the SDK and the real machines; the REmanual's table, executed."""
+"""Each policy with a client that does not read, through the SDK and the real machines; the manual's table, executed."""
 
 from __future__ import annotations
 
 import ast
 import asyncio
-import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,8 +14,8 @@ from cluster.client import Client, Stream
 from cluster.config import Config, Flow
 from cluster.messages import CONNECTION_POINT
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
 from tests.manual import code, marked, table
+from tests.unit.conversation import conversation
 
 MANUAL = marked("reference/sdk.md", "policies")
 SMALL = Config(flow=Flow(queue_messages=3))

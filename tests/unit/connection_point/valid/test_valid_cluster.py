@@ -6,16 +6,15 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
-from tests import manual
 from cluster import RejectedError
 from cluster.client import Client, Subscription
 from cluster.config import Config, Flow, Layers, ValidSettings
 from cluster.messages import CONNECTION_POINT, Tick
 from cluster.testing import LocalCluster
+from tests import manual
 from tests.unit.conversation import conversation
 
 MANY = Layers(connection_points=3, access_points=2, matchers=2, exit_points=2)
@@ -43,8 +42,6 @@ def gauge(cluster: LocalCluster, name: str) -> int:
     """Return a gauge's sum over the connection points."""
     roles = cluster._assembly.roles
     return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)
-
-
 
 
 @conversation
