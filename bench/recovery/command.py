@@ -17,7 +17,7 @@ lost:     required by the oracle (brute force over all filters), acknowledged to
           a drain of 30 s. bench/recovery/report.py says what each figure means.
 
 Subscribers: with durable sessions, where the SDK has them, they are spread over all connection points, and their own is
-killed as well. Without, what is on its way to a subscriber is lost with its connection point, as the README says; so
+killed as well. Without, what is on its way to a subscriber is lost with its connection point, as the manual says; so
 when connection points are hit, all subscribers are at connection point 0, which is not, and all publishers at the
 others. `sessions` in the output says which it was.
 

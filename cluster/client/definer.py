@@ -1,4 +1,4 @@
-"""What a client offers to define, remove and list conditions (`cluster/conditions/README.md`)."""
+"""What a client offers to define, remove and list conditions (`docs/reference/conditions.md`)."""
 
 from __future__ import annotations
 

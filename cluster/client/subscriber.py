@@ -69,7 +69,7 @@ class SubscribingClient(ClientBase):
                                              has missed what came in between: see `disconnections`
                 What is given up is counted in `dropped`. Where several subscriptions match, the strictest policy
                 decides; they are, ascending, latest_per_key, drop_oldest, drop_newest, block, disconnect.
-        rule:   what is told, in place of each reading that matches; `cluster/folding/README.md` has examples. One of
+        rule:   what is told, in place of each reading that matches; `docs/reference/rules.md` has examples. One of
                 when=      a condition begins or ends, for each station: until, lasting, ended_for, silent, per
                 silent=    nothing has come for so long, or something comes again: expect, per
                 top=       it is among the first ones of a time: by, within, distinct, per
@@ -78,7 +78,7 @@ class SubscribingClient(ClientBase):
                 only=      what differs from what was told before, for instance: per
                 show=      means, sums, counts: within, every, per
                 With shared=True all subscribers of this filter and rule share one state, and get its present results
-                first; see `cluster/conditions/README.md`.
+                first; see `docs/reference/conditions.md`.
                 In a durable session a rule's state outlives connections, programs and crashes. In any other a lost
                 connection ends it: then comes a notification whose `what` is "restarted".
         Of a durable session, a subscription in `held` with this filter and policy is taken up in place of a new one; it

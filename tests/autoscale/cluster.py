@@ -24,7 +24,7 @@ TYPICAL: Coefficients = {
 """Slow processes, so that some thousand publications a second need several slices of each layer."""
 
 FAST: Coefficients = {layer: {**PRIOR[layer], "w": 6e-4} for layer in LAYERS}
-"""The README's machine: at 1,000 publications/s a matcher is a third busy, at 8,000 a good half."""
+"""The benchmark machine: at 1,000 publications/s a matcher is a third busy, at 8,000 a good half."""
 
 NOTIFICATIONS = 2.0
 SUBSCRIBES = 20.0

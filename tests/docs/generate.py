@@ -9,7 +9,7 @@ import ast
 import copy
 import inspect
 import json
-import textwrap
+import re
 import typing
 
 import click
@@ -56,7 +56,9 @@ def metrics():
 
 
 def commands(command=main, name="kittiwake", parent=None):
-    context = click.Context(command, parent, name, terminal_width=116, max_content_width=116)
+    context = click.Context(
+        command, parent, name, terminal_width=116, max_content_width=116, **command.context_settings
+    )
     yield f"{'###' if parent and parent.parent else '##'} {context.command_path}"
     yield "```text\n" + "\n".join(line.rstrip() for line in command.get_help(context).splitlines()) + "\n```"
     if isinstance(command, click.Group):
@@ -81,6 +83,14 @@ def _nested(annotation):
         yield from _nested(argument)
 
 
+def _description(field, descriptions):
+    if text := descriptions.get(field.name):
+        return text[0].upper() + text[1:]
+    if typing.get_origin(field.type) is typing.Literal:
+        return " or ".join(f"`{json.dumps(value)}`" for value in typing.get_args(field.type))
+    return "See its section below." if any(_nested(field.type)) else ""
+
+
 def _keys(path, kind, seen):
     """Yield the keys of one section of a YAML file, and then those of its subsections."""
     tag = kind.__struct_config__.tag
@@ -93,7 +103,7 @@ def _keys(path, kind, seen):
     summary, descriptions = described(kind)
     fields = msgspec.structs.fields(kind)
     yield markdown(summary)
-    rows = [(f"`{one.name}`", _default(one), descriptions.get(one.name, "")) for one in fields]
+    rows = [(f"`{one.name}`", _default(one), _description(one, descriptions)) for one in fields]
     yield table(("key", "default", "description"), rows)
     for field in fields:
         for inner in _nested(field.type):
@@ -145,9 +155,10 @@ def _signature(node):
     if {"property", "cached_property"} & set(map(ast.unparse, node.decorator_list)):
         return node.name + returns.replace(" ->", ":")
     prefix = "async " if isinstance(node, ast.AsyncFunctionDef) else ""
-    # Break lines only between parameters.
-    text = f"{prefix}{node.name}({ast.unparse(node.args)}){returns}".replace(" ", "\0").replace(",\0", ", ")
-    return textwrap.fill(text, 116, subsequent_indent="    ", break_on_hyphens=False).replace("\0", " ")
+    parameters = re.sub(r"(?<=[\w\]])=", " = ", ast.unparse(node.args))
+    if len(prefix + node.name + parameters + returns) > 110:
+        parameters = "".join(f"\n    {one}," for one in re.split(r", (?=\*|\w+: )", parameters)) + "\n"
+    return f"{prefix}{node.name}({parameters}){returns}"
 
 
 def _function(node):

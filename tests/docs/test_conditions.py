@@ -11,7 +11,6 @@ import yaml
 from click.testing import CliRunner
 
 import actors.commands.admin_client
-from tests import manual
 from actors.cli import main
 from actors.commands import condition
 from cluster.admin import Admin

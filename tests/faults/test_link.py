@@ -1,6 +1,6 @@
 """The SDK through bad links, over real machines, with traffic all the while.
 
-Judged is what the README promises today. A publisher: everything acknowledged is delivered once and in order, whatever
+Judged is what the manual promises today. A publisher: everything acknowledged is delivered once and in order, whatever
 its link does, and it goes on by itself. A subscriber whose session is not durable: in order and once; nothing is
 missing while its connection lasts; after a reconnect its subscriptions are in force before anything that it publishes
 itself goes out, and from then on nothing is missing again.

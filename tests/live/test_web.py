@@ -1,6 +1,6 @@
 """The map in a real Chromium against real clusters: the oracle while the cluster scales, a killed page, the demo.
 
-KITTIWAKE_CHANGES=100 pytest -s tests/live/test_web.py      the full size, with the figures of bench/README.md
+KITTIWAKE_CHANGES=100 pytest -s tests/live/test_web.py      the full size, with the results in docs/benchmarks.md
 """
 
 import asyncio

@@ -414,7 +414,7 @@ def test_interest_is_a_prior() -> None:
         interest = read_interest(given)
         assert interest.load == Load(800.0, 10_000, 930)
         first = prior(interest)
-        assert first[MATCHER]["b"] * 10_000 == pytest.approx(37.4e-6, rel=0.01), "the 40 us that the README measured"
+        assert first[MATCHER]["b"] * 10_000 == pytest.approx(37.4e-6, rel=0.01), "the 40 us that the benchmark measured"
         assert first[MATCHER]["a"] > prior()[MATCHER]["a"]
     plan = CapacityModel(first).plan(interest.load, 0.6)
     assert plan[MATCHER].count == 1

@@ -16,7 +16,6 @@ import pytest
 from click.testing import CliRunner, Result
 
 import actors.commands.admin_client
-from tests import manual
 from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse

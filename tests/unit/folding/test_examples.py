@@ -1,6 +1,6 @@
 """What people want to be told, as they write it, with the exact results: in keywords and in text.
 
-Here the state is saved and restored between any two readings; `test_readme.py` runs the examples on a cluster.
+The state is saved and restored after every reading. `tests/docs/test_rules.py` runs the examples on a cluster.
 """
 
 from __future__ import annotations
