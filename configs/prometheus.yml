@@ -1,6 +1,6 @@
-# Prometheus for a cluster on this machine.
-# It works as it is: prometheus --config.file=configs/prometheus.yml
-# All endpoints are found through the coordinator's, which `kittiwake up` opens on port 7390 (metrics.port).
+# Prometheus configuration for a cluster on this machine.
+# Start Prometheus with: prometheus --config.file=configs/prometheus.yml
+# Prometheus discovers all metrics endpoints through the coordinator, on port 7390 (metrics.port).
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
@@ -13,10 +13,10 @@ scrape_configs:
       - url: http://127.0.0.1:7390/targets
         refresh_interval: 5s
         # authorization: {credentials_file: /etc/kittiwake/metrics-token}
-    # With metrics.token_file, here and above:
+    # If metrics.token_file is set, uncomment both authorization lines.
     # authorization: {credentials_file: /etc/kittiwake/metrics-token}
     #
-    # Or, where Prometheus reads the data directory and not the port:
+    # If Prometheus can read the data directory, it can use file-based discovery instead:
     # file_sd_configs:
     #   - {files: [/var/lib/kittiwake/metrics-targets.json]}
 

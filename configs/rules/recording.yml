@@ -1,7 +1,6 @@
-# Recorded rules for Prometheus: expressions that several dashboards and alerts use.
-# They hold for each cluster. Names: level:metric:operation, as is usual.
-# A change of one of these is a change of alerts.yml and of configs/grafana as well; tests/unit/metrics/test_rules.py and
-# test_dashboards.py check that dashboards and alerts use only names that exist.
+# Prometheus recording rules: expressions that several dashboards and alerts share.
+# Each rule is evaluated per cluster, and is named by the convention level:metric:operation.
+# If you rename a rule, also update alerts.yml and the dashboards in configs/grafana.
 groups:
   - name: kittiwake-rates
     rules:
@@ -11,12 +10,12 @@ groups:
         expr: sum by (cluster) (rate(kittiwake_delivered_total[1m]))
       - record: reason:kittiwake_dropped:rate5m
         expr: sum by (cluster, reason) (rate(kittiwake_dropped_total[5m]))
-      - record: layer_slot:kittiwake_useful:ratio1m         # share of its time that a slice works
+      - record: layer_slot:kittiwake_useful:ratio1m         # utilisation of a slice
         expr: sum by (cluster, layer, slot) (rate(kittiwake_useful_seconds_total[1m]))
 
   # The objective: 99 % of notifications are in their subscriber's queue within 100 ms of the publication's acceptance.
-  # Its error budget is the other 1 %. With another objective in the autoscaler's policy, change the bound here: it must be
-  # one of the histogram's (`DELAY_BUCKETS_MS` in cluster/metrics/catalogue.py).
+  # The error budget is the remaining 1 %. If your scaling policy has another objective, change the bound here.
+  # The bound must be a bucket of the histogram (see cluster/metrics/catalogue.py).
   - name: kittiwake-objectives
     rules:
       - record: cluster:kittiwake_notification_delay_late:ratio1m

@@ -18,8 +18,8 @@ tests:
             exp_annotations:
               summary: 1 of matcher lost for a minute and not replaced
               description: >-
-                `kittiwake status` says which slot, what is waited for, and why a process cannot be placed: most often a node is
-                gone and the others have no room (ray.cpus_per_role). Add a node, or scale another layer in.
+                `kittiwake status` shows the lost slice and why its replacement cannot start. Usually a node has failed
+                and the other nodes have no free cores (ray.cpus_per_role). Add a node, or scale in another layer.
 
   - name: a process dies every three minutes
     interval: 15s
@@ -77,9 +77,9 @@ tests:
             exp_annotations:
               summary: no coordinator is seen of cluster b
               description: >-
-                Data flows on without it, but nothing is replaced or scaled. Does `kittiwake up` still run, and does `kittiwake
-                status` answer? `kittiwake up` with the same data directory goes on from where it was. If it answers, Prometheus
-                does not find it: see the targets page of Prometheus, and the discovery file in the data directory.
+                Without a coordinator, traffic continues but nothing is replaced or scaled. If `kittiwake status` does
+                not answer, run `kittiwake up` with the same data directory. If it answers, check the targets page of
+                Prometheus and the discovery file in the data directory.
 
   - name: the only cluster is gone, which is one alert
     interval: 15s
