@@ -105,10 +105,10 @@ def call_of(command):
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda example: example.partition("\n")[0])
 @conversation
 async def test_an_example(example, form, monkeypatch, capsys):
-    python, shell, run = (manual.blocks(example, kind)[0].splitlines() for kind in ("python", "sh", "text"))
-    calls = [line.removeprefix("await client.") for line in python]
-    commands = [shlex.split(line)[1:] for line in shell]
-    *readings, expected = run
+    python, shell, run = (manual.blocks(example, kind)[0] for kind in ("python", "sh", "text"))
+    calls = python.split("await client.")[1:]
+    commands = [shlex.split(line)[1:] for line in shell.splitlines()]
+    *readings, expected = run.splitlines()
     if form == "text":
         calls[-len(commands) :] = map(call_of, commands)
     now_s, told = 0, []
