@@ -35,7 +35,7 @@ KEPT: Final = 500
 """Maximum number of decisions kept for `kittiwake autoscaler explain`. Consecutive equal decisions count as one."""
 PAUSE_S: Final = 10.0
 PAUSE_S_MAX: Final = 600.0
-FORGOTTEN_S: Final = 600.0
+REQUEST_TIMEOUT_S: Final = 600.0
 """A resize request fails if the coordinator does not report its completion within this time."""
 MODES: Final = ("auto", "advise", "manual")
 
@@ -168,8 +168,8 @@ class Controller:
         now_s = self._now_s = clock_s if self._now_s is None else self._now_s + signals.interval_s
         self.observed = dict(signals.sizes)
         decision = self._decider.decide(now_s, signals, clock_s)
-        if self._requested is not None and now_s - self._asked_s > FORGOTTEN_S:
-            self.ended("aborted", f"its end was not reported within {FORGOTTEN_S:g} s")
+        if self._requested is not None and now_s - self._asked_s > REQUEST_TIMEOUT_S:
+            self.ended("aborted", f"its completion was not reported within {REQUEST_TIMEOUT_S:g} s")
         if decision.held == BETWEEN:
             return []
         entry = self._note(now_s, decision)

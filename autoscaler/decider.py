@@ -79,11 +79,11 @@ class Decider:
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
-        judged_s = max(
+        window_s = max(
             (one.behavior.scale_down.stabilization_window_s + one.downscale_delay_s for one in layers.values()),
             default=0.0,
         )
-        self._rise = Rise(judged_s, policy.look_back_period_s)
+        self._rise = Rise(window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
         self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)
         self._periods = tuple((text, period_of(text)) for text in policy.guards.excluded_periods)
@@ -169,7 +169,7 @@ class Decider:
         if self.policy.layers.matcher is not None:
             bounds = needed_bounds(self.policy.layers.matcher, scene)
             scene.grids = ladder(bounds, self.policy.guards.disruption_budget, scene).grids
-        self._notes += self.effectiveness.judge(now_s, self._settled_s, self._matured(now_s), scene)
+        self._notes += self.effectiveness.evaluate(now_s, self._settled_s, self._matured(now_s), scene)
         horizon_s = self.horizon_s()
         ahead = self._forecast.rate_ahead(now_s, horizon_s)
         floors = self._forecast.floors(clock_s, horizon_s)
@@ -213,14 +213,14 @@ class Decider:
         stages = decision.stages if stage is None else (*decision.stages, stage)
         target = decision.target if grid == present else grid.size
         decision = msgspec.structs.replace(decision, target=target, grid=present, target_grid=grid, stages=stages)
-        budget, room = self.policy.guards.disruption_budget, self._room(scene.history.last)
-        found = obstacle(present, grid, budget, room)
+        budget, headroom = self.policy.guards.disruption_budget, self._headroom(scene.history.last)
+        found = obstacle(present, grid, budget, headroom)
         if found is None:
             return decision
-        grid = substitute(grid, bounds, budget, room, scene)
+        grid = substitute(grid, bounds, budget, headroom, scene)
         return _cut(decision, decision.size if grid == present else grid.size, *found, grid)
 
-    def _room(self, signals: Signals) -> int | None:
+    def _headroom(self, signals: Signals) -> int | None:
         return signals.placeable if self.policy.guards.require_placeable else None
 
     def _ordered(self) -> list[str]:
@@ -275,13 +275,13 @@ class Decider:
                 decisions[layer] = _cut(decisions[layer], signals.sizes[layer], "excluded", f"excluded period {period}")
             held = "" if urgent else f"excluded period {period}"
             wanted = urgent
-        room, steps = self._room(signals), Ladder(signals.sizes[MATCHER])
+        headroom, steps = self._headroom(signals), Ladder(signals.sizes[MATCHER])
         if MATCHER in wanted and (grid := decisions[MATCHER].target_grid) is not None:
             steps = steps_to(grid, scene)
-            if room is not None:  # reserve capacity for the matchers that replace others
-                room -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
+            if headroom is not None:  # reserve capacity for the matchers that replace others
+                headroom -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
         budget = self.policy.guards.disruption_budget
-        targets, cut = affordable(budget, room, signals.sizes, wanted, floors, steps.grids)
+        targets, cut = affordable(budget, headroom, signals.sizes, wanted, floors, steps.grids)
         for layer, (word, reason) in cut.items():
             target = targets.get(layer, signals.sizes[layer])
             grid = steps.grid(target) if layer == MATCHER and layer in targets else None

@@ -41,7 +41,7 @@ def period_of(text: str) -> Period:
     first, last, *clock = match.groups()
     for name in (first, last):
         if name is not None and name not in DAYS:
-            raise ValueError(f"{name!r} is no day; allowed are {', '.join(DAYS)}")
+            raise ValueError(f"{name!r} is not a weekday; allowed are {', '.join(DAYS)}")
     days = frozenset(range(7))
     if first is not None:
         begin = DAYS.index(first)

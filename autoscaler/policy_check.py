@@ -50,7 +50,7 @@ def _intervals(policy: ScalingPolicy) -> Found:
     try:
         ZoneInfo(policy.timezone)
     except (OSError, ValueError, KeyError):
-        yield ("timezone",), f"{policy.timezone!r} is no time zone of the IANA database, such as Europe/Madrid"
+        yield ("timezone",), f"{policy.timezone!r} is not an IANA time zone, such as Europe/Madrid"
 
 
 def _objectives(policy: ScalingPolicy) -> Found:
@@ -58,7 +58,7 @@ def _objectives(policy: ScalingPolicy) -> Found:
     for place, one in enumerate(policy.slo):
         path: Path = ("slo", place)
         if one.name in names[:place]:
-            yield (*path, "name"), f"{one.name} is there twice"
+            yield (*path, "name"), f"{one.name} is defined twice"
         fast, slow = one.burn_rate.fast, one.burn_rate.slow
         if fast.window_s >= slow.window_s:
             yield (*path, "burn_rate", "fast", "window_s"), f"not below that of slow ({slow.window_s:g} s)"
@@ -131,7 +131,7 @@ def _trigger(policy: ScalingPolicy, layer: str, trigger: Trigger) -> Iterator[tu
             if name not in names:
                 yield (
                     "name",
-                    f"{name} is no objective of slo; allowed are {', '.join(names) or 'none, as slo is empty'}",
+                    f"{name} is not an objective in slo; allowed are {', '.join(names) or 'none, as slo is empty'}",
                 )
         case MemoryUse(metric="subscriptions") if layer != MATCHER:
             yield "metric", f"subscriptions is for {MATCHER} only; allowed is rss_bytes"
@@ -155,7 +155,7 @@ def _ratios(layers: dict[str, LayerPolicy]) -> Found:
             of = todo.pop()
             if of == layer:
                 place = edges[layer][0][0]
-                circle = f"the ratios go in a circle from {layer} back to {layer}"
+                circle = f"the ratios form a cycle from {layer} back to {layer}"
                 yield ("layers", layer, "triggers", place, "of"), circle
                 break
             if of not in seen:

@@ -96,7 +96,7 @@ def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[
                     "karp_flatt": one.karp_flatt,
                     "base": one.base,
                 }
-                for one in plant.capacity.figures()
+                for one in plant.capacity.results()
             ],
         },
         "judged_by": yardstick.metadata.name,

@@ -44,7 +44,7 @@ from cluster.output.errors import OutputError
 from cluster.output.manifest import Claim, slot_folder
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
-from cluster.output.slot_writer import SlotWriter, no_room
+from cluster.output.slot_writer import SlotWriter, is_disk_full
 from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import read_marks
 
@@ -202,7 +202,7 @@ class OutputWriter:
         try:
             self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         except OSError as error:
-            if not no_room(error):
+            if not is_disk_full(error):
                 raise
             self._errors += 1
             self._full = True
@@ -276,7 +276,7 @@ class OutputWriter:
                         self._tidy()
                     self._adopt_left()
             except OSError as error:
-                if not no_room(error):
+                if not is_disk_full(error):
                     raise
                 self._errors += 1
                 self._full = True
@@ -292,7 +292,7 @@ class OutputWriter:
         try:
             self._writer.rotate()
         except OSError as error:
-            if no_room(error):
+            if is_disk_full(error):
                 return error
             raise
         return None

@@ -73,7 +73,7 @@ class Observer:
         self._known = {peer: known for peer, known in self._known.items() if peer in observed.slices}
         for peer, one in observed.slices.items():
             if one.report is not None:
-                self._look_at(peer, one.incarnation, one.report, now_ms)
+                self._record(peer, one.incarnation, one.report, now_ms)
         slices = self._slices(observed, now_ms)
         serving = [known for peer, known in self._known.items() if peer.layer == CONNECTION_POINT]
         signals = Signals(
@@ -95,7 +95,7 @@ class Observer:
             known.fresh = False
         return signals
 
-    def _look_at(self, peer: Peer, incarnation: int, report: Report, now_ms: int) -> None:
+    def _record(self, peer: Peer, incarnation: int, report: Report, now_ms: int) -> None:
         known = self._known.get(peer)
         if known is not None and known.incarnation == incarnation and known.report.at_ms == report.at_ms:
             return
@@ -135,14 +135,14 @@ class Observer:
         self, observed: Observed, slices: tuple[SliceSignals, ...], cores: Mapping[str, float]
     ) -> tuple[NodeSignals, ...]:
         """Return the load of every node, or an empty tuple if the load of any node with slices is unknown."""
-        told: dict[str, list[_Load]] = {one.host: [] for one in observed.slices.values()}
+        by_host: dict[str, list[_Load]] = {one.host: [] for one in observed.slices.values()}
         for one in slices:
             peer = Peer(one.layer, one.slot)
             known = self._known.get(peer)
             if known is not None and known.load is not None and one.useful_share is not None:
-                told[observed.slices[peer].host].append(known.load)
+                by_host[observed.slices[peer].host].append(known.load)
         found = []
-        for host, loads in told.items():
+        for host, loads in by_host.items():
             if not loads:
                 return ()
             # Each slice reports the load of the whole node, by its own clock.
@@ -151,8 +151,8 @@ class Observer:
             found.append(
                 NodeSignals(host=host, cores=number, busy=min(busy, number), slices=min(busy, number, slices_busy))
             )
-        if set(told) <= set(cores):  # otherwise `cores` uses different addresses for the same nodes
-            found += [NodeSignals(host=host, cores=number) for host, number in cores.items() if host not in told]
+        if set(by_host) <= set(cores):  # otherwise `cores` uses different addresses for the same nodes
+            found += [NodeSignals(host=host, cores=number) for host, number in cores.items() if host not in by_host]
         return tuple(sorted(found, key=lambda one: one.host))
 
     def _placement_s(self, observed: Observed) -> float | None:

@@ -1,24 +1,13 @@
-"""Recorded signals as a flat Parquet table, so that a policy can be tried on a cluster's own past.
+"""The Parquet format of recorded signals, which lets a policy be replayed against a cluster's history.
 
-One row for each slice of each interval, and before them one for the whole cluster, whose `layer` is `cluster`. Rows are
-in the order of time; those of one interval have the same `at_s` and are together. A null is "not heard of", never 0.
+Each interval has one row for the cluster (`layer` is `cluster`, `slot` is null), followed by one row per slice. Rows
+are in time order, and `at_s` is the Unix time at the interval's end. A null means "not reported", never 0.
 
-    at_s            unix seconds at the interval's end          interval_s    its length
-    layer, slot     `cluster` (slot null) or a slice            transition    an operation was running
+The cluster's row has the fields of `Signals`, with the sizes in `size_*`, the histograms in `*_counts`, and one list
+entry per node in `node_*`. A slice's row has the fields of `SliceSignals`, with the match times in `match_*`.
 
-of the cluster's row:
-    epoch, placeable, cores, placement_s, publications_per_s, notifications_per_s       as `Signals` has them
-    node_host, node_cores, node_busy, node_slices       lists with an entry for each node, as `NodeSignals` has them
-    size_connection_point, size_access_point, size_matcher, size_exit_point      slices in the view
-    delay_counts, subscribe_ack_counts     lists: histograms, bounds in the schema's metadata
-
-of a slice's row:
-    publications_per_s, notifications_per_s, useful_share, backlog_messages, backlog_bytes, match_count, match_min_ms,
-    match_max_ms, match_mean_ms, subscriptions, connections, rss_bytes, partition, changes_per_s   as in `SliceSignals`
-
-The schema's metadata has `kittiwake.recording` (VERSION) and `kittiwake.delay_bounds_ms` (JSON). A reader refuses
-a newer version and other bounds, and passes over columns that it does not know. `actors/storage/recording.py` has
-the files.
+The schema's metadata holds the format version and the histogram bounds. A reader rejects newer versions and other
+bounds, and ignores unknown columns. `actors/storage/recording.py` reads and writes the files.
 """
 
 from __future__ import annotations
@@ -146,11 +135,11 @@ def check_schema(schema: pa.Schema, name: str) -> None:
     metadata = {key.decode(): value.decode() for key, value in (schema.metadata or {}).items()}
     version = metadata.get("kittiwake.recording")
     if version is None:
-        raise RecordingError(f"{name} is no recording of signals: its schema has no `kittiwake.recording`")
+        raise RecordingError(f"{name} is not a recording of signals: its schema has no `kittiwake.recording`")
     if version not in map(str, range(1, VERSION + 1)):
         raise RecordingError(f"{name}: {newer_format(version, VERSION)}")
     if metadata.get("kittiwake.delay_bounds_ms") != json.dumps(DELAY_BOUNDS_MS):
-        raise RecordingError(f"{name} has histograms of other bounds than this Kittiwake's")
+        raise RecordingError(f"{name} has histogram bounds that this version does not support")
     for field in SCHEMA:
         place = schema.get_field_index(field.name)
         if place < 0 and field.name in LATER:
@@ -158,7 +147,7 @@ def check_schema(schema: pa.Schema, name: str) -> None:
         if place < 0:
             raise RecordingError(f"{name} has no column {field.name}")
         if schema.field(place).type != field.type:
-            raise RecordingError(f"{name}: {field.name} is {schema.field(place).type}, expected is {field.type}")
+            raise RecordingError(f"{name}: {field.name} is {schema.field(place).type}, expected {field.type}")
 
 
 def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signals]]:
@@ -166,7 +155,7 @@ def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signal
     last = float("-inf")
     for at_s, group in itertools.groupby(rows, key=lambda row: row["at_s"]):
         if at_s is None or at_s <= last:
-            raise RecordingError(f"{name}: {at_s} after {last}, the rows are not in the order of time")
+            raise RecordingError(f"{name}: {at_s} after {last}, the rows are not in time order")
         last = at_s
         whole, *parts = group
         if whole["layer"] != CLUSTER or any(part["layer"] not in LAYERS for part in parts):
@@ -211,7 +200,7 @@ def _slice(row: Row, name: str, at_s: float) -> SliceSignals:
     if row["match_count"] is not None:
         times = row["match_min_ms"], row["match_max_ms"], row["match_mean_ms"]
         if None in times:
-            raise RecordingError(f"{name}: at {at_s} {row['layer']} {row['slot']} has not all of its match times")
+            raise RecordingError(f"{name}: at {at_s} {row['layer']} {row['slot']} has incomplete match times")
         match = Spread(row["match_count"], *times)
     values = {field: row.get(field) for field in _OF_SLICE}
     return SliceSignals(layer=row["layer"], slot=row["slot"], match_ms=match, **values)
@@ -221,5 +210,5 @@ def _histogram(counts: list[int] | None, name: str, at_s: float) -> Histogram | 
     if counts is None:
         return None
     if len(counts) != BUCKETS:
-        raise RecordingError(f"{name}: at {at_s} a histogram of {len(counts)} buckets, expected are {BUCKETS}")
+        raise RecordingError(f"{name}: at {at_s} a histogram of {len(counts)} buckets, expected {BUCKETS}")
     return tuple(counts)

@@ -157,10 +157,12 @@ class CapacityModel:
         from_interest: Whether `first` was derived from the output of `kittiwake analyse interest`.
     """
 
-    def __init__(self, first: Coefficients | None = None, *, cores: float | None = None, told: bool = False) -> None:
+    def __init__(
+        self, first: Coefficients | None = None, *, cores: float | None = None, from_interest: bool = False
+    ) -> None:
         first = first or prior()
         self.cores = cores
-        self.told = told
+        self.from_interest = from_interest
         self.observations = 0
         self._fits = {
             layer: LeastSquares(
@@ -351,16 +353,18 @@ class CapacityModel:
         off = self.deviation(layer, sizes, load)
         error = off / expected if expected > 0 else math.inf
         here = size_key(sizes) in fit.cells
-        words = "nothing was measured yet: these are the figures of another machine"
-        if self.told:
-            words += ", with what a summary of interest leads to expect of matching (the prior)"
+        words = "nothing was measured yet: using default costs from another machine"
+        if self.from_interest:
+            words += ", adjusted by the workload summary (the prior)"
         if fit.seen:
             where = "this one among them" if here else "not at this one"
             count = len(fit.cells)
             times = "1 observation" if fit.seen == 1 else f"{fit.seen:,} observations"
             words = f"{times} at {count} size{'' if count == 1 else 's'}, {where}; "
             words += (
-                f"off by about {error:.0%}" if error <= VAGUE else "work cannot be told from wake-ups at these rates"
+                f"off by about {error:.0%}"
+                if error <= VAGUE
+                else "the rates are too low to separate work from wake-ups"
             )
         return Confidence(fit.seen, len(fit.cells), error, words)
 

@@ -139,7 +139,7 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
         for field in self.__struct_fields__:
             value = getattr(self, field)
             if not 0 <= value < float("inf"):
-                raise ConfigError(f"interest summary: {field} is {value}, allowed is a number from 0 on")
+                raise ConfigError(f"interest summary: {field} is {value}, expected a non-negative number")
 
 
 def read_interest(document: Mapping[str, Any] | bytes) -> Interest:

@@ -16,7 +16,7 @@ from autoscaler.grid import Grid, Work
 from autoscaler.inputs.signals import Signals
 from autoscaler.model.capacity import LEAST_RATE, CapacityModel, Confidence, observation
 from autoscaler.model.costs import Interest, Load, prior
-from autoscaler.model.speedup import Figures, Speedups, karp_flatt
+from autoscaler.model.speedup import SizeResult, Speedups, karp_flatt
 
 LEAST_OBSERVATIONS: Final = 5
 """Minimum number of observed intervals before the model makes predictions for a layer."""
@@ -44,7 +44,7 @@ class FittedCapacity:
     """
 
     def __init__(self, interest: Interest | None = None, *, cores: float | None = None) -> None:
-        self.model = CapacityModel(prior(interest), cores=cores, told=interest is not None)
+        self.model = CapacityModel(prior(interest), cores=cores, from_interest=interest is not None)
         self.speedups = Speedups()
         self._notifications: float | None = None
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
@@ -148,9 +148,9 @@ class FittedCapacity:
         """Return the observation count and the relative error of the layer's predictions."""
         return self.model.confidence(layer, sizes, self.load(rate, subscriptions))
 
-    def figures(self) -> list[Figures]:
+    def results(self) -> list[SizeResult]:
         """Return the measured speed-up, efficiency and Karp-Flatt metric of each observed cluster size."""
-        return self.speedups.figures(self.model)
+        return self.speedups.results(self.model)
 
     def _useful(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
         """Return the first layer size in the ascending `steps` beyond which capacity barely increases."""

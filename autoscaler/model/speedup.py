@@ -48,7 +48,7 @@ class _Measured:
 
 
 @dataclass(frozen=True)
-class Figures:
+class SizeResult:
     """The capacity (publications per second) and the speed-up of one cluster size."""
 
     sizes: dict[str, int]
@@ -95,7 +95,7 @@ class Speedups:
         for layer, share in shares.items():
             held.shares[layer] += weight * (share - held.shares[layer])
 
-    def figures(self, model: CapacityModel) -> list[Figures]:
+    def results(self, model: CapacityModel) -> list[SizeResult]:
         """Return the capacity and speed-up of each measured cluster size, smallest first."""
         found = []
         for key, held in sorted(self._measured.items()):
@@ -107,7 +107,7 @@ class Speedups:
             count, capacity = sizes[MATCHER], held.capacity
             speedup = capacity / base if base > 0 else float("inf")
             found.append(
-                Figures(
+                SizeResult(
                     sizes,
                     held.load.subscriptions,
                     held.observations,
@@ -121,13 +121,13 @@ class Speedups:
         return found
 
 
-def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> Figures:
+def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeResult:
     """Return the capacity and speed-up that the model predicts for a cluster size."""
     capacity, _ = model.whole(sizes, load)
     base, _ = model.whole({**sizes, MATCHER: 1}, load)
     count = sizes[MATCHER]
     speedup = capacity / base
-    return Figures(
+    return SizeResult(
         dict(sizes), load.subscriptions, 0, capacity, speedup, speedup / count, karp_flatt(speedup, count), "predicted"
     )
 

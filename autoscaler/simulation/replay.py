@@ -201,7 +201,7 @@ def replay(
             if cluster.resizing.begin(at_s, request.shape, plant.operation_s):
                 controller.accepted(cluster.resizing.epoch)
             else:
-                controller.refused("another operation is under way")
+                controller.refused("another operation is in progress")
         run.card.add(at_s, signals.interval_s, shown.shape, shown.delay, shown.subscribe_ack)
         if predicted:
             run.predicted_s += signals.interval_s
@@ -286,7 +286,7 @@ class _Cluster:
             epoch=self.resizing.epoch,
             sizes=self.resizing.slices,
             transition=running,
-            placeable=None if signals.placeable is None else self._room(signals),
+            placeable=None if signals.placeable is None else self._headroom(signals),
             cores=signals.cores,
             nodes=_nodes(signals, slices),
             publications_per_s=passed.through[CONNECTION_POINT] if known else None,
@@ -297,7 +297,7 @@ class _Cluster:
             slices=slices,
         )
 
-    def _room(self, signals: Signals) -> int:
+    def _headroom(self, signals: Signals) -> int:
         """Return how many more slices can be placed: the recorded number, adjusted for the simulated sizes."""
         more = sum(signals.sizes.values()) - sum(self.resizing.slices.values())
         return max(0, (signals.placeable or 0) + more)

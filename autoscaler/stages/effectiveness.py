@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from autoscaler.policy import Guards
-from autoscaler.stages.guards import Against
+from autoscaler.stages.guards import GrowthLimit
 from autoscaler.stages.triggers import Scene
 from cluster.messages import CONNECTION_POINT
 
@@ -93,14 +93,14 @@ class Effectiveness:
                 times = then.capacity_per_s / now.capacity_per_s
         self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times, rate)
 
-    def judge(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
+    def evaluate(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
         """Evaluate completed scale-outs, and return a note for the operator about each finding.
 
         Args:
             settled_s: When the last transition ended.
             matured: Whether enough intervals have been measured since then.
         """
-        said = self._forget(now_s, scene)
+        notes = self._reset(now_s, scene)
         for layer, trial in list(self._trials.items()):
             if settled_s is None or settled_s < trial.begun_s:
                 continue
@@ -121,18 +121,18 @@ class Effectiveness:
                     subscriptions=scene.history.last.subscriptions,
                     overloaded=scene.overloaded(layer) is True,
                 )
-                said.append(
+                notes.append(
                     f"{layer} {trial.size} -> {trial.grown} gained {max(gain, 0):.0%} of what was predicted "
                     f"(min_gain {self._guards.min_gain:.0%}){_in_a_row(block)}: "
                     f"no growth for load for {block.lasts_s(self._guards.block_s):g} s"
                 )
-        return said
+        return notes
 
-    def _forget(self, now_s: float, scene: Scene) -> list[str]:
+    def _reset(self, now_s: float, scene: Scene) -> list[str]:
         """Reset the backoff of layers whose load or size has changed. Return a note for each shortened block."""
-        said = []
+        notes = []
         for layer, block in list(self.blocks.items()):
-            why = self._elsewhere(layer, block, scene)
+            why = self._obsolete_because(layer, block, scene)
             if not why:
                 continue
             first = msgspec.structs.replace(block, times=1)
@@ -142,10 +142,10 @@ class Effectiveness:
             else:
                 del self.blocks[layer]
             if self._left_s(now_s, block) > max(left_s, 0.0):
-                said.append(f"{layer}: {block.times} ineffective growths are forgotten, as {why}")
-        return said
+                notes.append(f"{layer}: {block.times} ineffective scale-outs no longer count, because {why}")
+        return notes
 
-    def _elsewhere(self, layer: str, block: Block, scene: Scene) -> str:
+    def _obsolete_because(self, layer: str, block: Block, scene: Scene) -> str:
         """Describe the change of load or size that makes a growth block obsolete, or return an empty string."""
         size, rate, subscriptions = scene.sizes[layer], scene.rate, scene.history.last.subscriptions
         if size < block.size:
@@ -157,13 +157,13 @@ class Effectiveness:
         if subscriptions is not None and block.subscriptions and _differ(subscriptions, block.subscriptions):
             return f"{subscriptions:,} subscriptions are held, and {block.subscriptions:,} were then"
         if not block.overloaded and scene.overloaded(layer):
-            return "it is overloaded and was not"
+            return "it has become overloaded"
         return ""
 
     def _left_s(self, now_s: float, block: Block) -> float:
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
-    def against(self, now_s: float, settled_s: float | None, layer: str) -> Against | None:
+    def against(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
         """Return the reason why the layer must not grow for load now, or None if it may."""
         block = self.blocks.get(layer)
         if block is not None and block.since_s > now_s:
@@ -172,11 +172,11 @@ class Effectiveness:
         left_s = 0.0 if block is None else self._left_s(now_s, block)
         if block is not None and left_s > 0:
             reason = f"growth for load was ineffective{_in_a_row(block)}; blocked for {left_s:.0f} s more"
-            return Against("effectiveness", "ineffective", reason)
+            return GrowthLimit("effectiveness", "ineffective", reason)
         trial = self._trials.get(layer)
         if trial is not None and settled_s is not None and settled_s >= trial.begun_s:
-            reason = f"what {trial.size} -> {trial.grown} has gained is not known yet"
-            return Against("effectiveness", "unproven", reason)
+            reason = f"what {trial.size} -> {trial.grown} has gained is not measured yet"
+            return GrowthLimit("effectiveness", "unproven", reason)
         return None
 
 

@@ -95,9 +95,9 @@ class HoltWinters:
         self.step_s = season_s / bins
         self.bins = bins
         self._bin: int | None = None
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         """Reset the model. `_first` collects the bin means of the first season, which then initialise `_season`."""
         self._first: list[float | None] = []
         self._season: list[float] = []
@@ -117,7 +117,7 @@ class HoltWinters:
         if self._bin is None:
             self._bin = position
         if position - self._bin > 2 * self.bins:
-            self._forget()
+            self._reset()
             self._bin = position
         while self._bin < position:
             self._close(self._bin, self._sum / self._count if self._count else None)
@@ -222,4 +222,4 @@ def zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise ConfigError(f"timezone {name!r} is not known; expected is a name such as Europe/Madrid or UTC") from error
+        raise ConfigError(f"timezone {name!r} is not known; use a name such as Europe/Madrid or UTC") from error

@@ -35,20 +35,20 @@ def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[in
         spare = after.capacity_per_s - rate
         if spare > 0 and waiting / spare <= guards.catch_up_s:
             return fewer, reason
-        reason = f"{fewer} could not work off a backlog within {guards.catch_up_s:g} s"
+        reason = f"{fewer} could not clear the backlog within {guards.catch_up_s:g} s"
     return size, reason
 
 
-class Against(NamedTuple):
+class GrowthLimit(NamedTuple):
     """Limits load-driven growth to `headroom` more slices. The other fields are copied into the `Stage` record."""
 
     stage: str
     word: str
     reason: str
-    room: int = 0
+    headroom: int = 0
 
 
-def free_cores(guards: Guards, cores: float | None, scene: Scene) -> Against | None:
+def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit | None:
     """Return how many more slices fit on the free cores, or None if `require_placeable` is off or cores are unknown.
 
     Load from all programs on a node counts, and a node without slices counts as idle. If node load is unavailable (only
@@ -62,18 +62,18 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> Against | N
     if nodes:
         taken = sum(one.slices or 0.0 for one in nodes)
         each = min(1.0, taken / used) if taken and used else 1.0
-        free = sum(_room(one.cores, one.busy or 0.0, each) for one in nodes)
+        free = sum(_headroom(one.cores, one.busy or 0.0, each) for one in nodes)
     elif cores is not None and used is not None:
-        free = _room(cores, used)
+        free = _headroom(cores, used)
     else:
         return None
     started = sum(max(0, scene.decided.get(layer, 0) - scene.sizes[layer]) for layer in LAYERS)
-    room = max(0, free - started)
+    headroom = max(0, free - started)
     busy = _words(nodes) if nodes else f"slices are busy for {used:.3g} of {cores:g} cores"
-    return Against("cores", "cores", f"{busy}, room for {room} more", room)
+    return GrowthLimit("cores", "cores", f"{busy}, room for {headroom} more", headroom)
 
 
-def _room(cores: float, busy: float, each: float = 1.0) -> int:
+def _headroom(cores: float, busy: float, each: float = 1.0) -> int:
     """Return how many more slices fit on a node, if a fully busy slice uses `each` cores."""
     return max(0, math.ceil((CORES_FULL * cores - busy) / each - HAIR))
 
@@ -121,17 +121,17 @@ def affordable(
     Returns:
         The reduced targets, and a reason code and explanation for each layer that was limited.
     """
-    moving, room = disruption.max_replicas_moving, placeable
+    moving, headroom = disruption.max_replicas_moving, placeable
     reached = dict(sizes)
     cut: dict[str, tuple[str, str]] = {}
     for layer, target in targets.items():
-        size, before = reached[layer], room
+        size, before = reached[layer], headroom
         ladder = Ladder(sizes[layer], grids if layer == MATCHER else ())
         while reached[layer] < target:
             by = ladder.up(reached[layer] + 1) - reached[layer]
             steps = {layer: by} | _with(layer, by, reached, targets, floors)
             count = sum(steps.values())
-            if room is not None and count > room:
+            if headroom is not None and count > headroom:
                 cut[layer] = ("placeable", f"there is room for {before} more, {target - size} are wanted")
                 break
             # A grid step is indivisible, so allow one even if it exceeds the whole disruption budget.
@@ -139,7 +139,7 @@ def affordable(
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
                 break
             moving = max(0, moving - count)
-            room = None if room is None else room - count
+            headroom = None if headroom is None else headroom - count
             for one, more in steps.items():
                 reached[one] += more
         if target < size:

@@ -16,7 +16,7 @@ from autoscaler.policy import (
     Utilization,
 )
 from autoscaler.stages.gates import gate
-from autoscaler.stages.guards import Against, caught_up
+from autoscaler.stages.guards import GrowthLimit, caught_up
 from autoscaler.stages.rates import Delay, Peaks, Rates, Rise, Stabilization
 from autoscaler.stages.triggers import Scene, busy_in, for_newcomers, propose
 from cluster.messages import CONNECTION_POINT
@@ -54,7 +54,7 @@ class LayerMachine:
             self._delay.reset()
 
     def decide(
-        self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, against: Against | None
+        self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, against: GrowthLimit | None
     ) -> LayerDecision:
         """Return the layer's decision.
 
@@ -87,37 +87,37 @@ class LayerMachine:
         ladder = scene.ladder(self._layer)
         most = ladder.down(policy.max_replicas)
         least = min(ladder.up(self._least), most)
-        way = _Way(ladder)
-        self._largest(way, proposals, missing, held)
+        trace = _Trace(ladder)
+        self._largest(trace, proposals, missing, held)
         if scheduled is not None:
             floor = max(floor, float(scheduled))
-        self._foresee(way, scene, ahead, scheduled)
-        self._gate(way, scene, floor, slo, against)
-        self._tolerate(way, floor)
-        self._factor(way)
-        self.wanted = min(max(way.whole, least), most)
-        wanted = self._stabilization.apply(now_s, size, way.whole)
-        way.step("stabilisation", wanted, self._windows(now_s))
-        wanted, left_s = self._delay.apply(now_s, size, way.whole)
-        way.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
-        wanted = ladder.away(self._rates.apply(now_s, size, way.whole))
-        way.step("rate", wanted, "changes within the periods of behavior")
-        self._together(way, scene, against)
-        wanted = min(max(way.whole, least), most)
+        self._apply_forecast(trace, scene, ahead, scheduled)
+        self._gate(trace, scene, floor, slo, against)
+        self._tolerate(trace, floor)
+        self._factor(trace)
+        self.wanted = min(max(trace.whole, least), most)
+        wanted = self._stabilization.apply(now_s, size, trace.whole)
+        trace.step("stabilisation", wanted, self._windows(now_s))
+        wanted, left_s = self._delay.apply(now_s, size, trace.whole)
+        trace.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
+        wanted = ladder.away(self._rates.apply(now_s, size, trace.whole))
+        trace.step("rate", wanted, "changes within the periods of behavior")
+        self._together(trace, scene, against)
+        wanted = min(max(trace.whole, least), most)
         reason = f"min_replicas {policy.min_replicas}, max_replicas {policy.max_replicas}"
         if held and wanted < size:
             wanted, reason = size, f"{reason}; never fewer while signals are missing"
         if most > policy.max_replicas:
             reason = f"{reason}; max_group_share allows no fewer than {most} at once"
-        way.step("limits", wanted, reason, "disruption" if most > policy.max_replicas else None)
-        more, less = way.why_not(proposals, self._least)
+        trace.step("limits", wanted, reason, "disruption" if most > policy.max_replicas else None)
+        more, less = trace.why_not(proposals, self._least)
         return LayerDecision(
             layer=self._layer,
             size=size,
-            target=way.whole,
+            target=trace.whole,
             busy=scene.history.busiest(self._layer).value,
             proposals=proposals,
-            stages=tuple(way.stages),
+            stages=tuple(trace.stages),
             missing=missing,
             why_not_more=more,
             why_not_less=less,
@@ -128,36 +128,36 @@ class LayerMachine:
         text = f"window {one.up_s:g} s up, {one.down_s:.4g} s down"
         risen_s = one.risen_s(now_s)
         if risen_s is not None:
-            text = f"{text}, which begins anew as the load rose {risen_s:.0f} s ago"
+            text = f"{text}, restarted because the load rose {risen_s:.0f} s ago"
         if not one.peaks.interval_s:
             return text
-        return f"{text}, as peaks recur: what was given up was needed again {one.peaks.interval_s:.0f} s later"
+        return f"{text}, as peaks recur: released slices were needed again {one.peaks.interval_s:.0f} s later"
 
-    def _largest(self, way: _Way, proposals: tuple[Proposal, ...], missing: tuple[str, ...], held: bool) -> None:
+    def _largest(self, trace: _Trace, proposals: tuple[Proposal, ...], missing: tuple[str, ...], held: bool) -> None:
         best = _best(proposals)
-        wanted = float(way.size) if best is None or best.wanted is None else best.wanted
+        wanted = float(trace.size) if best is None or best.wanted is None else best.wanted
         reason = MISSING if best is None else f"{best.trigger} proposes the most"
-        if held and wanted < way.size:
-            wanted, reason = float(way.size), f"{reason}; never fewer while signals are missing"
-        way.step("triggers", wanted, reason, "missing" if held and wanted == way.size else None)
-        way.exact = best is not None and best.trigger.startswith(STEPS)
-        if self._layer == CONNECTION_POINT and wanted == way.size + 1:
-            way.exact = True  # load triggers add only one connection point at a time
+        if held and wanted < trace.size:
+            wanted, reason = float(trace.size), f"{reason}; never fewer while signals are missing"
+        trace.step("triggers", wanted, reason, "missing" if held and wanted == trace.size else None)
+        trace.exact = best is not None and best.trigger.startswith(STEPS)
+        if self._layer == CONNECTION_POINT and wanted == trace.size + 1:
+            trace.exact = True  # load triggers add only one connection point at a time
         self._misses = self._misses + 1 if missing else 0
         fallback = self._whole.fallback
         replicas: int | None = getattr(fallback.replicas, self._layer)
         if self._misses < fallback.failure_threshold or replicas is None or fallback.behavior == "current":
             return
         if fallback.behavior == "current_if_lower":
-            replicas = min(replicas, way.size)  # a fallback never shrinks the layer
-        if replicas > way.wanted:
+            replicas = min(replicas, trace.size)  # a fallback never shrinks the layer
+        if replicas > trace.wanted:
             text = (
                 f"signals missing for {self._misses} evaluations ({', '.join(missing)}), behavior {fallback.behavior}"
             )
-            way.step("fallback", float(replicas), text)
+            trace.step("fallback", float(replicas), text)
 
-    def _foresee(self, way: _Way, scene: Scene, ahead: float | None, scheduled: int | None) -> None:
-        wanted, reason = way.wanted, "nothing to raise for"
+    def _apply_forecast(self, trace: _Trace, scene: Scene, ahead: float | None, scheduled: int | None) -> None:
+        wanted, reason = trace.wanted, "no increase is forecast"
         utilization = next((one for one in self._policy.triggers if isinstance(one, Utilization)), None)
         rate = scene.rate
         if ahead is not None and utilization is not None and rate is not None and ahead > rate:
@@ -173,21 +173,21 @@ class LayerMachine:
             elif sizing is not None:
                 wanted = max(wanted, float(sizing.best if sizing.size is None else sizing.size))
             elif busy is not None and rate > 0:
-                wanted = max(wanted, way.size * busy * ahead / rate / utilization.target)
-            if self._layer == CONNECTION_POINT and wanted > way.wanted:
+                wanted = max(wanted, trace.size * busy * ahead / rate / utilization.target)
+            if self._layer == CONNECTION_POINT and wanted > trace.wanted:
                 most, why = for_newcomers(self._policy, scene, ahead / rate if rate > 0 else 1.0)
                 if wanted > most:
-                    wanted, reason = max(way.wanted, float(most)), f"{reason}; {why}"
+                    wanted, reason = max(trace.wanted, float(most)), f"{reason}; {why}"
         if scheduled is not None and scheduled > wanted:
             wanted, reason = float(scheduled), f"the schedule asks for {scheduled}"
-        way.step("forecast", wanted, reason)
+        trace.step("forecast", wanted, reason)
 
-    def _gate(self, way: _Way, scene: Scene, floor: float, slo: float, against: Against | None) -> None:
-        wanted, size, ladder = way.whole, way.size, way.ladder
+    def _gate(self, trace: _Trace, scene: Scene, floor: float, slo: float, against: GrowthLimit | None) -> None:
+        wanted, size, ladder = trace.whole, trace.size, trace.ladder
         if wanted > size and against is not None:
-            kept = min(wanted, max(ladder.down(size + against.room), ladder.up(floor)))
+            kept = min(wanted, max(ladder.down(size + against.headroom), ladder.up(floor)))
             if kept < wanted:
-                way.step(against.stage, float(kept), against.reason, against.word)
+                trace.step(against.stage, float(kept), against.reason, against.word)
                 wanted = kept
         if wanted > size:
             most = min(wanted, max(size, self._policy.max_replicas))  # the limits stage caps larger sizes anyway
@@ -195,28 +195,28 @@ class LayerMachine:
             kept, reason = gated.size, gated.reason
             if self._whole.cost.on_conflict == "slo" and kept < min(wanted, ladder.up(slo)):
                 kept = min(wanted, ladder.up(slo))
-                reason = f"{reason}; the SLO goes before (on_conflict: slo)"
+                reason = f"{reason}; the SLO takes precedence (on_conflict: slo)"
             if gated.word is not None:
-                way.step("gates", float(kept), reason, gated.word if kept < wanted else None)
+                trace.step("gates", float(kept), reason, gated.word if kept < wanted else None)
                 return
         elif wanted < size:
             least = max(wanted, min(ladder.up(self._least), size))  # the limits stage raises smaller sizes anyway
             kept, reason = caught_up(self._whole.guards, self._layer, least, scene)
             if kept > least:
-                way.step("gates", float(kept), reason, "catch_up")
+                trace.step("gates", float(kept), reason, "catch_up")
                 return
-        way.step("gates", way.wanted, "passed")
+        trace.step("gates", trace.wanted, "passed")
 
-    def _tolerate(self, way: _Way, floor: float) -> None:
+    def _tolerate(self, trace: _Trace, floor: float) -> None:
         tolerance = self._policy.tolerance
-        ratio = way.wanted / way.size - 1
+        ratio = trace.wanted / trace.size - 1
         reason = f"up {tolerance.up:.0%}, down {tolerance.down:.0%}"
-        if ratio and not way.exact and -tolerance.down - HAIR <= ratio <= tolerance.up + HAIR:
-            way.step("tolerance", float(max(way.size, way.ladder.up(floor))), reason)
+        if ratio and not trace.exact and -tolerance.down - HAIR <= ratio <= tolerance.up + HAIR:
+            trace.step("tolerance", float(max(trace.size, trace.ladder.up(floor))), reason)
         else:
-            way.step("tolerance", way.wanted, reason)
+            trace.step("tolerance", trace.wanted, reason)
 
-    def _together(self, way: _Way, scene: Scene, against: Against | None) -> None:
+    def _together(self, trace: _Trace, scene: Scene, against: GrowthLimit | None) -> None:
         """Grow if another layer's growth requires it, and do not shrink while another layer needs these slices.
 
         Such growth skips this layer's windows and delays, because the other layer has already waited for its own.
@@ -226,43 +226,45 @@ class LayerMachine:
         then = scene.next
         for kinds in (DEPENDENT, (Ratio,)):  # ratios also apply while load-driven growth is blocked
             need, reason = self._needed(kinds, then, against)
-            whole = way.ladder.up(need)
-            if whole > max(way.whole, way.size) and need > self._needed(kinds, scene.alone, against)[0] + HAIR:
+            whole = trace.ladder.up(need)
+            if whole > max(trace.whole, trace.size) and need > self._needed(kinds, scene.alone, against)[0] + HAIR:
                 gated = gate(self._whole.cost, self._layer, whole, then, free=whole)
-                way.step("together", float(max(gated.size, way.whole)), gated.reason or f"with the others: {reason}")
+                trace.step(
+                    "together", float(max(gated.size, trace.whole)), gated.reason or f"with the others: {reason}"
+                )
                 return
         need, reason = self._needed(DEPENDENT, then, against)
-        least = min(way.ladder.up(need), way.size)
-        if way.whole < least:
-            way.step("together", float(least), f"not before the others: {reason}")
+        least = min(trace.ladder.up(need), trace.size)
+        if trace.whole < least:
+            trace.step("together", float(least), f"not before the others: {reason}")
 
-    def _needed(self, kinds: tuple[type, ...], scene: Scene, against: Against | None) -> tuple[float, str]:
+    def _needed(self, kinds: tuple[type, ...], scene: Scene, against: GrowthLimit | None) -> tuple[float, str]:
         """Return the largest size proposed by triggers of these types, and the reason."""
         found = []
         for trigger in self._policy.triggers:
             if isinstance(trigger, kinds):
                 one = propose(trigger, self._layer, self._policy, scene)
                 if isinstance(trigger, Utilization) and against is not None and one.wanted is not None:
-                    most = scene.ladder(self._layer).down(scene.sizes[self._layer] + against.room)
+                    most = scene.ladder(self._layer).down(scene.sizes[self._layer] + against.headroom)
                     one = msgspec.structs.replace(one, wanted=min(one.wanted, float(most)))
                 found.append(one)
         best = _best(tuple(found))
         return (0.0, "") if best is None or best.wanted is None else (best.wanted, f"{best.trigger}: {best.reason}")
 
-    def _factor(self, way: _Way) -> None:
-        goal, size = way.whole, way.size
+    def _factor(self, trace: _Trace) -> None:
+        goal, size = trace.whole, trace.size
         factor = self._policy.upscaling_factor if goal > size else self._policy.downscaling_factor
-        wanted = way.ladder.up(size + factor * (goal - size))
+        wanted = trace.ladder.up(size + factor * (goal - size))
         if goal < size and wanted >= size:
-            wanted = way.ladder.down(size - 1)  # otherwise rounding up would prevent any shrinking
-        way.step(
+            wanted = trace.ladder.down(size - 1)  # otherwise rounding up would prevent any shrinking
+        trace.step(
             "factor",
             float(wanted),
             f"upscaling {self._policy.upscaling_factor:g}, downscaling {self._policy.downscaling_factor:g}",
         )
 
 
-class _Way:
+class _Trace:
     """The proposed size of a layer, with a record of each stage that it has passed."""
 
     def __init__(self, ladder: Ladder) -> None:

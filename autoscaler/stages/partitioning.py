@@ -64,20 +64,20 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
     return Ladder(size, grids or [grid for part in parts for grid in efficient_grids(part, scene.work)])
 
 
-def obstacle(present: Grid, grid: Grid, disruption: Disruption, room: int | None) -> tuple[str, str] | None:
+def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | None) -> tuple[str, str] | None:
     """Return a reason code and explanation if one transition cannot reach `grid`, and None otherwise.
 
     Reshaping needs spare capacity beyond the net growth, because new matchers start before the old ones stop.
     """
     started, stopped = (one.size - present.kept_in(grid) for one in (grid, present))
-    if room is not None and started > room:
-        return "placeable", f"there is room for {room} more, {started} are wanted"
+    if headroom is not None and started > headroom:
+        return "placeable", f"there is room for {headroom} more, {started} are wanted"
     if started and stopped and started + stopped > disruption.max_replicas_moving:
         return "disruption", f"max_replicas_moving {disruption.max_replicas_moving}"
     return None
 
 
-def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, room: int | None, scene: Scene) -> Grid:
+def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: int | None, scene: Scene) -> Grid:
     """Return a reachable replacement for the grid `wanted`, which one transition cannot reach.
 
     Prefers the smallest grid with at least the same capacity. If there is none, a shrinking layer keeps its current
@@ -91,7 +91,7 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, room: int |
     shares = {
         grid: work(grid.partitions).share(grid.copies)
         for grid in (wanted, present, *near.grids())
-        if grid in (wanted, present) or obstacle(present, grid, disruption, room) is None
+        if grid in (wanted, present) or obstacle(present, grid, disruption, headroom) is None
     }
     enough = shares.pop(wanted) * (1 + HAIR)
     if present.partitions < bounds.min_partitions and len(shares) > 1:
@@ -105,10 +105,10 @@ def steps_to(grid: Grid, scene: Scene) -> Ladder:
     """Return the intermediate grids at which a transition to `grid` may stop without needing more capacity."""
     present = grid_of(scene.sizes)
     if grid.partitions == present.partitions or grid.copies != present.copies:
-        way = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
+        steps = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
     else:
-        way = [Grid(partitions, grid.copies) for partitions in _span(present.partitions, grid.partitions)]
-    return Ladder(scene.sizes[MATCHER], way)
+        steps = [Grid(partitions, grid.copies) for partitions in _span(present.partitions, grid.partitions)]
+    return Ladder(scene.sizes[MATCHER], steps)
 
 
 def _span(one: int, other: int) -> range:

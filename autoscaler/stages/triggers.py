@@ -188,8 +188,11 @@ def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tupl
     high = BUSY if trigger is None else band(trigger, policy)[1]
     least = scene.history.idlest(CONNECTION_POINT)
     if size > 1 and least is not None and least * times <= high:
-        return size, f"who is connected stays, and who connects finds room: the least busy one is at {_percent(least)}"
-    return size + 1, "who is connected stays, so one more, for those who connect from now on"
+        return (
+            size,
+            f"clients do not move, and new ones find capacity: the least busy one is at {_percent(least)}",
+        )
+    return size + 1, "existing clients do not move, so one more is added for new clients"
 
 
 def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> Proposal:
@@ -219,7 +222,7 @@ def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) ->
 def _partial(name: str, wanted: float, size: int, reason: str, whole: bool) -> Proposal:
     if whole or wanted >= size:
         return Proposal(trigger=name, wanted=wanted, reason=reason, partial=not whole)
-    return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; not all slices were heard of", partial=True)
+    return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; not all slices have reported", partial=True)
 
 
 def _missing(name: str, what: str) -> Proposal:
@@ -272,7 +275,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     rate = scene.rate
     if rate is not None and busy > high and surge > 1:
         rate *= surge
-        reason = f"{reason}; {_number(rate)} publications/s of late, {surge:.3g} times the mean"
+        reason = f"{reason}; {_number(rate)} publications/s recently, {surge:.3g} times the mean"
     sizing = None if rate is None else scene.sizing(layer, rate, target, max(policy.max_replicas, size))
     if sizing is not None:
         reason = f"{reason}; model: {sizing.reason}"
@@ -347,7 +350,7 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
     reason = f"budget burns {rate:.3g} times too fast ({level.burning} window)"
     if scene.history.rising:
         return Proposal(
-            trigger=name, wanted=float(size), reason=f"{reason}; the load rises, how far will show in a moment"
+            trigger=name, wanted=float(size), reason=f"{reason}; the load is rising, so waiting for the next interval"
         )
     blame, why = bottleneck(scene)
     if blame != layer:
@@ -371,8 +374,8 @@ def bottleneck(scene: Scene) -> tuple[str | None, str]:
     fullest = max(LAYERS, key=lambda layer: waiting[layer] or 0.0)
     backlog = waiting[fullest]
     if backlog is not None and backlog >= 1:
-        return fullest, f"most waits for {fullest}s, {_number(backlog)} messages"
-    return None, "no layer is busy and nothing waits, so more of them would not help"
+        return fullest, f"the largest backlog is at the {fullest}s, {_number(backlog)} messages"
+    return None, "no layer is busy or has a backlog, so more slices would not help"
 
 
 def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:

@@ -53,7 +53,17 @@ from cluster.index.answers import answer
 from cluster.index.batch import DEFAULT_BATCH_LIMITS, BatchLimits, DecodedBatch
 from cluster.index.hits import Hits
 from cluster.index.index import Index, warm
-from cluster.index.memory import Room
+from cluster.index.memory import ReusableBuffer
 from cluster.index.scan import Scan
 
-__all__ = ["DEFAULT_BATCH_LIMITS", "BatchLimits", "DecodedBatch", "Hits", "Index", "Room", "Scan", "answer", "warm"]
+__all__ = [
+    "DEFAULT_BATCH_LIMITS",
+    "BatchLimits",
+    "DecodedBatch",
+    "Hits",
+    "Index",
+    "ReusableBuffer",
+    "Scan",
+    "answer",
+    "warm",
+]

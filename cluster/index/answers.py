@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from cluster.index import kernels
 from cluster.index.batch import DecodedBatch
 from cluster.index.hits import Hits
-from cluster.index.memory import Memory, Room
+from cluster.index.memory import Memory, ReusableBuffer
 
 HEAD = 5
 """Size of a result's header in 64-bit words (`answering.HEAD_BYTES`)."""
@@ -24,8 +24,8 @@ def answer(
     hits: Hits,
     ranges: Sequence[int],
     bits: int,
-    shown: bool = False,
-    room: Room | None = None,
+    send_all: bool = False,
+    buffer: ReusableBuffer | None = None,
 ) -> tuple[int, Columns]:
     """Return the number of matching publications in these ranges of the batch, and the result columns.
 
@@ -38,14 +38,14 @@ def answer(
         buffer: Reusable working memory.
     """
     run_count = hits.run_count
-    if not run_count and not shown:
+    if not run_count and not send_all:
         return 0, NOTHING
     count, payload = batch.count, batch.payload
-    most = count if shown else min(count, run_count)
+    most = count if send_all else min(count, run_count)
     size = len(payload)
     words = HEAD + run_count + (3 * most + run_count + hits.count + 1) // 2 + size // 8 + 1
-    memory = Memory(words) if room is None else room.take(words)
-    wanted = struct.pack(f"<{3 + len(ranges)}q", shown, (1 << bits) - 1, len(ranges) // 2, *ranges)
+    memory = Memory(words) if buffer is None else buffer.take(words)
+    wanted = struct.pack(f"<{3 + len(ranges)}q", send_all, (1 << bits) - 1, len(ranges) // 2, *ranges)
     kernels.answer(payload, batch.lengths, batch.at, hits.head(), wanted, memory.at)
     matched, written, clients, numbers, octets = memory.words[:HEAD].tolist()
     if not written:

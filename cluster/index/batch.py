@@ -14,7 +14,7 @@ import msgpack
 import numpy as np
 
 from cluster.index import entries, kernels
-from cluster.index.memory import Memory, Room
+from cluster.index.memory import Memory, ReusableBuffer
 
 _REASONS = {
     entries.TRUNCATED: "{attribute}the publication is cut off",
@@ -58,7 +58,11 @@ class DecodedBatch:
     __slots__ = ("_memory", "at", "count", "lengths", "payload", "rejected")
 
     def __init__(
-        self, lengths: bytes, payload: bytes, limits: BatchLimits = DEFAULT_BATCH_LIMITS, room: Room | None = None
+        self,
+        lengths: bytes,
+        payload: bytes,
+        limits: BatchLimits = DEFAULT_BATCH_LIMITS,
+        buffer: ReusableBuffer | None = None,
     ) -> None:
         """Validate and decode the publications.
 
@@ -82,7 +86,7 @@ class DecodedBatch:
             attributes = kernels.count_attributes(payload, size, lengths, count, limits.attributes_max)
         # The header, the starts (count + 1), the reasons and name positions (count each), and four words per attribute.
         words = 3 * count + 3 + 4 * max(attributes, 0)
-        memory = self._memory = Memory(words) if room is None else room.take(words)
+        memory = self._memory = Memory(words) if buffer is None else buffer.take(words)
         self.at = memory.at
         """The address of the output of `walk.walk`, valid while this object is alive."""
         refused = kernels.walk(

@@ -20,7 +20,7 @@ import numpy as np
 from cluster.index import kernels, layout, outcomes
 from cluster.index.batch import DecodedBatch
 from cluster.index.hits import HEAD, Found, Hits, empty_hits, joined
-from cluster.index.memory import Memory, Room, address
+from cluster.index.memory import Memory, ReusableBuffer, address
 from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.normal import NUMBER, Kinds, NormalForm
 
@@ -93,7 +93,7 @@ class Index:
             self._trim()
         return True
 
-    def match(self, batch: DecodedBatch, room: Room | None = None) -> Hits:
+    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None) -> Hits:
         """Return the matching subscriptions of each publication in the batch.
 
         If `buffer` is given, the hits are valid only until its next use.
@@ -107,7 +107,7 @@ class Index:
         while True:
             # Each row needs 8 bytes for an id and 24 for a run. Untouched pages cost no memory.
             words = HEAD + 4 * rows
-            memory = Memory(words) if room is None or parts else room.take(words)
+            memory = Memory(words) if buffer is None or parts else buffer.take(words)
             kernels.match(self._m, batch.payload, batch.at, first, memory.at, rows)
             found = Found(memory, rows)
             first, needed = found.stopped

@@ -33,7 +33,7 @@ class Memory:
         self.unsigned = self.octets.cast("Q")
 
 
-class Room:
+class ReusableBuffer:
     """Returns the same memory on each `take`, which invalidates the previous contents."""
 
     __slots__ = ("_memory",)

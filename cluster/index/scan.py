@@ -9,7 +9,7 @@ import numpy as np
 
 from cluster.index.batch import DecodedBatch
 from cluster.index.hits import Hits
-from cluster.index.memory import Room
+from cluster.index.memory import ReusableBuffer
 from cluster.language.encoding import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm
@@ -33,9 +33,9 @@ class Scan:
         """Remove a subscription, and return whether it existed."""
         return self._subscriptions.pop(subscription, None) is not None
 
-    def match(self, batch: DecodedBatch, room: Room | None = None) -> Hits:
+    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None) -> Hits:
         """Return the matching subscriptions of each publication in the batch. `buffer` is ignored."""
-        del room
+        del buffer
         rows: list[tuple[int, int, int]] = []
         for place, attributes in enumerate(batch.publications()):
             if attributes is None:

@@ -19,7 +19,7 @@ class Leftovers:
 
     def __init__(self) -> None:
         self._groups: dict[int, dict[int, None]] = {}
-        self._in_the_way: set[int] = set()
+        self._urgent: set[int] = set()
         self._size = 0
 
     def __len__(self) -> int:
@@ -29,9 +29,9 @@ class Leftovers:
         return self._size > 0 and subscription in self.of(key_group(subscription))
 
     @property
-    def in_the_way(self) -> bool:
+    def urgent(self) -> bool:
         """Whether a view change is waiting for leftover subscriptions to be removed."""
-        return bool(self._in_the_way)
+        return bool(self._urgent)
 
     def of(self, group: int) -> Mapping[int, None]:
         """Return the leftover subscription ids of a key group."""
@@ -46,9 +46,9 @@ class Leftovers:
         if not known:
             del self._groups[group]
 
-    def look_out(self, groups: Collection[int]) -> None:
+    def prioritise(self, groups: Collection[int]) -> None:
         """Set the key groups whose leftover subscriptions must be removed first."""
-        self._in_the_way = self._groups.keys() & groups
+        self._urgent = self._groups.keys() & groups
 
     def discard(self, group: int, subscription: int) -> None:
         """Cancel the pending removal of a subscription, if there is one."""
@@ -64,7 +64,7 @@ class Leftovers:
         """Pop up to `most` subscriptions for removal, urgent ones first, and return them by key group."""
         taken: dict[int, list[int]] = {}
         while most > 0 and self._size:
-            group = next(iter(self._in_the_way or self._groups))
+            group = next(iter(self._urgent or self._groups))
             known = self._groups[group]
             some = taken[group] = list(islice(known, most))
             if len(some) == len(known):
@@ -78,4 +78,4 @@ class Leftovers:
 
     def _empty(self, group: int) -> None:
         del self._groups[group]
-        self._in_the_way.discard(group)
+        self._urgent.discard(group)

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from cluster.config import Config
-from cluster.index import BatchLimits, DecodedBatch, Index, Room, answer
+from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer
 from cluster.matcher.leftovers import Leftovers
 from cluster.matcher.recent_attributes import RecentAttributes
 from cluster.matcher.subscription_table import SubscriptionTable
@@ -103,9 +103,13 @@ class Matcher:
         self._peer = Peer(MATCHER, slot)
         limits = config.client_limits
         self._limits = BatchLimits(limits.attributes, limits.name_bytes, limits.string_bytes)
-        self._tells = config.output.all
+        self._output_all = config.output.all
         self.index = Index()
-        self._rooms = (Room(), Room(), Room())  # reused for each batch, its hits and its result
+        self._buffers = (
+            ReusableBuffer(),
+            ReusableBuffer(),
+            ReusableBuffer(),
+        )  # reused for each batch, its hits and its result
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
         self.table = SubscriptionTable()
@@ -132,7 +136,7 @@ class Matcher:
                 if rested:
                     self._step()
             case Tick():
-                if self._transfer is None and not self._leftovers.in_the_way:
+                if self._transfer is None and not self._leftovers.urgent:
                     self._sweep(TICK_ENTRIES)
             case _:
                 pass
@@ -173,7 +177,7 @@ class Matcher:
                 if transfer is not None and transfer.after.epoch == epoch:
                     self._switched(peer.slot, ends)
             case Commit(epoch):
-                self._say_ended(epoch)
+                self._report_epoch_done(epoch)
             case Retire(epoch):
                 self._retire(epoch)
             case Abort(epoch):
@@ -245,15 +249,15 @@ class Matcher:
         assert self._view is not None, "a second view before a first"
         self._unswitched = set(self._view.access_points)
         self._transfer = GroupTransfer(self._slot, self._view, view, self.table, self._leftovers, self._apply)
-        self._look_out()
+        self._prioritise_leftovers()
 
     def _step(self) -> None:
         more = False
-        swept_us = SWEEP_US * self._sweep(SWEEP_ENTRIES) if self._leftovers.in_the_way else 0
+        swept_us = SWEEP_US * self._sweep(SWEEP_ENTRIES) if self._leftovers.urgent else 0
         if self._transfer is not None:
             instructions, more = self._transfer.step(swept_us)
             self._out += instructions
-        if more or self._leftovers.in_the_way:
+        if more or self._leftovers.urgent:
             self._out.append(Again(rest=True))
 
     def _sweep(self, most: int) -> int:
@@ -269,12 +273,12 @@ class Matcher:
             entries += 1 + (before - self.table.form_bytes) // SWEEP_BYTES
         return entries
 
-    def _look_out(self) -> None:
+    def _prioritise_leftovers(self) -> None:
         """Mark leftovers as urgent if this matcher owns their key group in the current or the next view."""
         assert self._view is not None, "leftovers before a view"
         if self._leftovers:
             coming = () if self._transfer is None else self._transfer.sources
-            self._leftovers.look_out([*self._view.groups_of(self._slot), *coming])
+            self._leftovers.prioritise([*self._view.groups_of(self._slot), *coming])
 
     def _switched(self, access_point: int, ends: list[tuple[int, int]]) -> None:
         assert self._view is not None, "a second view before a first"
@@ -287,9 +291,9 @@ class Matcher:
                 Send(Peer(EXIT_POINT, slot), StreamEnd(self._view.epoch, access_point, sequence))
                 for slot, sequence in ends
             ]
-        self._say_ended(self._transfer.after.epoch)
+        self._report_epoch_done(self._transfer.after.epoch)
 
-    def _say_ended(self, epoch: int) -> None:
+    def _report_epoch_done(self, epoch: int) -> None:
         if not self._unswitched or (self._view is not None and self._view.epoch == epoch):
             self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
 
@@ -298,7 +302,7 @@ class Matcher:
         if transfer is not None and transfer.after.epoch == epoch:
             self._view = transfer.after
             stays = self._slot in self._view.matchers
-            self._forget_next(transfer.lost if stays else ())
+            self._end_view_change(transfer.lost if stays else ())
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._view is not None and self._slot not in self._view.matchers:
             self._out.append(Flush())
@@ -306,10 +310,10 @@ class Matcher:
     def _abort(self, epoch: int) -> None:
         transfer = self._transfer
         if transfer is not None and transfer.after.epoch == epoch:
-            self._forget_next(transfer.sources)
+            self._end_view_change(transfer.sources)
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
-    def _forget_next(self, foreign: Iterable[int]) -> None:
+    def _end_view_change(self, foreign: Iterable[int]) -> None:
         """End the view change, and schedule the removal of the subscriptions in the `foreign` key groups."""
         assert self._transfer is not None, "no next view"
         self.counters["entries_copied"] += self._transfer.entries
@@ -318,7 +322,7 @@ class Matcher:
         self._removed.clear()
         for group in foreign:
             self._leftovers.add(group, self.table.group(group))
-        self._look_out()
+        self._prioritise_leftovers()
 
     def _recover(self, message: Recover) -> None:
         """Reset to the recovery view, keeping only the subscriptions that this matcher owns in it."""
@@ -334,7 +338,7 @@ class Matcher:
             elif dead:
                 held = self.table.group(group)
                 self._leftovers.add(group, [one for one in held if slot_of(one >> SUBSCRIPTION_BITS) in dead])
-        self._look_out()
+        self._prioritise_leftovers()
         if self._slot not in view.matchers:
             self._out.append(Flush())
 
@@ -357,9 +361,9 @@ class Matcher:
         return hits
 
     def _match(self, access_point: Peer, batch: Batch) -> list[Instruction]:
-        batch_room, hits_room, _ = self._rooms
-        publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_room)
-        hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_room))
+        batch_buffer, hits_buffer, _ = self._buffers
+        publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_buffer)
+        hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_buffer))
         self.busiest.sample(hits.ids())
         self.recent_attributes.sample(batch.lengths, batch.payload)
         if self._transfer is not None:
@@ -369,11 +373,11 @@ class Matcher:
         counters["publications"] += publications.count
         counters["hits"] += hits.count
         counters["rejected"] += len(publications.rejected)
-        shown = self._tells and teller_of(batch.expect, batch.sequence) == self._slot
+        send_all = self._output_all and teller_of(batch.expect, batch.sequence) == self._slot
         members = self._members_among(hits) if self._members else None
         out: list[Instruction] = []
         for part in _parts(batch, publications):
-            matched, found = self._answer(publications, hits, part.ranges, shown)
+            matched, found = self._answer(publications, hits, part.ranges, send_all)
             counters["matched"] += matched
             result = Result(
                 batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *found, members
@@ -385,12 +389,12 @@ class Matcher:
         """Return the group membership of each shared subscription among the hits, or None if there are none."""
         return {one: self._members[one] for one in sorted(self._members.keys() & hits.ids().tolist())} or None
 
-    def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], shown: bool) -> tuple[int, Columns]:
+    def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], send_all: bool) -> tuple[int, Columns]:
         """Return the number of matching publications in these ranges, and the columns of the result message.
 
         If `send_all` is true, the result includes the payloads of well-formed publications without hits too.
         """
-        return answer(publications, hits, ranges, SUBSCRIPTION_BITS, shown, self._rooms[2])
+        return answer(publications, hits, ranges, SUBSCRIPTION_BITS, send_all, self._buffers[2])
 
 
 class _Part(NamedTuple):

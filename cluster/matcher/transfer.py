@@ -57,7 +57,7 @@ TAKE_US = 7
 TAKE_BYTES_PER_US = 10
 """Measured cost of sending (SEND_*) and applying (TAKE_*) a subscription: a fixed time plus a time per byte."""
 WINDOW_ENTRIES = 4096
-TELL_ENTRIES = 256
+ACK_ENTRIES = 256
 """Number of applied entries per acknowledgement. Each acknowledgement costs the source as much as ten entries."""
 CHUNK_ENTRIES = 256
 
@@ -98,7 +98,7 @@ class OutgoingGroups:
     """The key group being sent. `subscriptions` holds its remaining ids."""
     subscriptions: deque[int] = field(default_factory=deque)
     tallies: dict[int, GroupTally] = field(default_factory=dict)
-    flight: int = 0
+    in_flight: int = 0
     """Number of entries sent but not yet acknowledged."""
     ended: bool = False
     """Whether GroupsEnd was sent."""
@@ -115,7 +115,7 @@ class IncomingGroups:
 
     entries: deque[tuple[SubscriptionChange, int]] = field(default_factory=deque)
     """Received entries that are not yet in the index, each with its key group."""
-    untold: int = 0
+    unacknowledged: int = 0
     """Number of applied entries not yet acknowledged to the source."""
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     end: GroupsEnd | None = None
@@ -144,7 +144,7 @@ class GroupTransfer:
         self._apply = apply
         self._unmarked = set(view.access_points)
         self._begun = False
-        self._said = False
+        self._reported = False
         self._earned_us = 0
         self._departures: dict[int, OutgoingGroups] = {}
         self._arrivals: dict[int, IncomingGroups] = {}
@@ -200,7 +200,7 @@ class GroupTransfer:
 
     def taken(self, target: int, count: int) -> None:
         """Handle a target's acknowledgement of `count` entries, which frees space in the send window."""
-        self._departures[target].flight -= count
+        self._departures[target].in_flight -= count
 
     def matched(self, publications: int) -> None:
         """Increase the next step's time budget after matching this many publications."""
@@ -228,7 +228,7 @@ class GroupTransfer:
         chunk: list[SubscriptionChange] = []
         rows = self._table.rows_of(departure.walking)
         gone = self._leftovers.of(departure.walking)
-        while left > 0 and departure.flight + len(chunk) < WINDOW_ENTRIES:
+        while left > 0 and departure.in_flight + len(chunk) < WINDOW_ENTRIES:
             if not departure.subscriptions:
                 if not departure.groups:
                     break
@@ -253,7 +253,7 @@ class GroupTransfer:
     def _send(self, target: int, entries: list[SubscriptionChange]) -> Instruction:
         departure = self._departures[target]
         _count(departure.tallies, entries, _groups_of(entries))
-        departure.flight += len(entries)
+        departure.in_flight += len(entries)
         return Send(Peer(MATCHER, target), GroupCopy(self.after.epoch, entries))
 
     def _take(self, source: int, arrival: IncomingGroups, left: int, out: list[Instruction]) -> int:
@@ -263,15 +263,15 @@ class GroupTransfer:
             self._apply(entry, group)
             left -= TAKE_US + entry.size // TAKE_BYTES_PER_US
             count += 1
-        arrival.untold += count
-        if arrival.untold >= TELL_ENTRIES:
-            out.append(Send(Peer(MATCHER, source), GroupsTaken(self.after.epoch, arrival.untold)))
-            arrival.untold = 0
+        arrival.unacknowledged += count
+        if arrival.unacknowledged >= ACK_ENTRIES:
+            out.append(Send(Peer(MATCHER, source), GroupsTaken(self.after.epoch, arrival.unacknowledged)))
+            arrival.unacknowledged = 0
         return left
 
     def _finish(self, out: list[Instruction]) -> None:
         """Send GroupsEnd to each finished target, then Ready once all incoming groups are applied and verified."""
-        if self._unmarked or self._said or self._leftovers.in_the_way:
+        if self._unmarked or self._reported or self._leftovers.urgent:
             return
         for target, departure in self._departures.items():
             if departure.walked and not departure.ended:
@@ -281,10 +281,10 @@ class GroupTransfer:
             return
         if any(arrival.entries or arrival.end is None for arrival in self._arrivals.values()):
             return
-        self._said = True
+        self._reported = True
         for source, arrival in self._arrivals.items():
             if _end(self.after.epoch, arrival.tallies) != arrival.end:
-                reason = f"what came from matcher {source} is not what it says to have sent"
+                reason = f"the subscriptions received from matcher {source} do not match its checksums"
                 out.append(Send(COORDINATOR_PEER, Failed(self.after.epoch, reason)))
                 return
         out.append(Send(COORDINATOR_PEER, Ready(self.after.epoch, self.entries, self.bytes)))

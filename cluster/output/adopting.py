@@ -41,7 +41,7 @@ def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
     """
     held = _await(local, True, wait_s)
     if held is None:
-        raise OutputError(f"somebody seals the log from outside, and has not done so within {wait_s:g} s", file=RUNNING)
+        raise OutputError(f"another process is sealing the log, and did not finish within {wait_s:g} s", file=RUNNING)
     return held
 
 
@@ -62,13 +62,13 @@ class Adopted(NamedTuple):
     """Whether nothing was sealed because a cluster is using the log."""
 
 
-def adopt(disk: Disk, local: LocalDisk, run: str, played: Collection[int]) -> Adopted:
+def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Adopted:
     """Seal the write-ahead files of all slots except the `active` ones. Called from within the cluster."""
     rows = 0
     failed: dict[int, str] = {}
     for name in local.names(FOLDER):
         slot = slot_named(name)
-        if slot is None or slot in played or not left_behind(local, slot):
+        if slot is None or slot in active or not left_behind(local, slot):
             continue
         owner = local.owned(f"{slot_folder(slot)}/owner")
         if owner is None:
@@ -158,7 +158,7 @@ def _compact_slot(disk: Disk, local: LocalDisk, slot: int, settings: TidySetting
         manifest, left = writer.log.manifest, writer.tidying.left
         text = f"{manifest.next - offset} rows sealed, {before} segments are {len(manifest.segments)}"
         for path, reason in left.items():
-            text += f"\n  {path} is left as it is: {reason}"
+            text += f"\n  {path} was not merged: {reason}"
         return Compacted(text, failed=bool(left))
     finally:
         writer.close()

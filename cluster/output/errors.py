@@ -34,7 +34,7 @@ class OffsetsGoneError(OutputError):
         self.asked = asked
         self.first = first
         super().__init__(
-            f"slot {slot}: offset {asked} is gone, retention has removed what was before {first}",
+            f"slot {slot}: offset {asked} is gone, retention has deleted the offsets before {first}",
             expected=first,
             found=asked,
         )

@@ -218,16 +218,16 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
         line = data[position:stop]
         body = line[9:]
         checksum = zlib.crc32(body, manifest.chain)
-        said = line[:8]
-        if said != b"%08x" % checksum or line[8:9] != b" ":
+        stated = line[:8]
+        if stated != b"%08x" % checksum or line[8:9] != b" ":
             if b"\0" in line and stop == len(data) - 1:
                 break  # after a power failure, the unwritten part of the last line reads as zeros
             raise OutputError(
                 f"line {manifest.lines + 1}, at byte {start + position}, is damaged or out of place: "
-                f"its checksum is {checksum:08x}, it says {said!r}",
+                f"its checksum is {checksum:08x}, it says {stated!r}",
                 file=file,
                 expected=checksum,
-                found=said,
+                found=stated,
             )
         if not manifest.lines and (found := msgspec.json.decode(body, type=_Versioned).format) > FORMAT:
             raise OutputError(newer_format(found, FORMAT), file=file, expected=FORMAT, found=found)
@@ -259,4 +259,4 @@ def read_newest(disk: Disk, slot: int) -> Manifest:
             return read_manifest(disk.read(path), path)[0]
         except FileNotFoundError:
             continue  # replaced by a newer manifest since the listing
-    raise OutputError("manifests vanish as fast as they are listed", file=folder)
+    raise OutputError("manifests keep being replaced while they are read", file=folder)

@@ -37,7 +37,7 @@ from cluster.output.segments import ROW_GROUP
 
 _Read = TypeVar("_Read")
 
-_LOOKS = 5
+_ATTEMPTS = 5
 """Maximum number of attempts when files are replaced between listing and reading them."""
 
 
@@ -66,7 +66,7 @@ class Log:
     def refresh_slot(self, slot: int) -> None:
         """Reload one slot's manifest. Raises OutputError if it is corrupt."""
         folder = slot_folder(slot)
-        for _ in range(_LOOKS):
+        for _ in range(_ATTEMPTS):
             name = newest(self.disk.names(folder))
             if name is None:
                 return  # the writer has not created a manifest yet
@@ -77,7 +77,7 @@ class Log:
                 continue  # replaced by a newer manifest since the listing
             manifest, self._torn[slot] = read_manifest(data, path)
             if manifest.slot != slot:
-                raise OutputError(f"is of slot {manifest.slot}", file=path, expected=slot, found=manifest.slot)
+                raise OutputError(f"belongs to slot {manifest.slot}", file=path, expected=slot, found=manifest.slot)
             before = self._manifests.get(slot)
             if before is not None and manifest.next < before.next:
                 raise OutputError(
@@ -88,7 +88,7 @@ class Log:
                 )
             self._manifests[slot] = manifest
             return
-        raise OutputError("manifests vanish as fast as they are listed", file=folder)
+        raise OutputError("manifests keep being replaced while they are read", file=folder)
 
     def slots(self) -> dict[int, SlotRange]:
         """Return the range of readable offsets of each slot."""
@@ -159,13 +159,13 @@ class Log:
         )
         if filter is not None:
             own = own & filter
-        for _ in range(_LOOKS):
+        for _ in range(_ATTEMPTS):
             self.refresh_slot(segment.slot)
             manifest = self._manifests[segment.slot]
             if segment.last < manifest.first:
                 raise OffsetsGoneError(segment.slot, segment.first, manifest.first)
             if segment.path in manifest.segments:
-                raise OutputError("is listed and not there", file=segment.path)
+                raise OutputError("is listed in the manifest but missing", file=segment.path)
             holders = [
                 one for one in self.segments(segment.slot, segment.first, segment.last + 1) if one.date == segment.date
             ]
@@ -174,9 +174,9 @@ class Log:
             except FileNotFoundError:
                 continue
             if not found:
-                raise OutputError("is listed no more, and nothing that is listed has its rows", file=segment.path)
+                raise OutputError("is no longer in the manifest, and no other segment has its rows", file=segment.path)
             return found
-        raise OutputError("its rows move as fast as they are looked for", file=segment.path)
+        raise OutputError("keeps being compacted while it is read", file=segment.path)
 
     def rows(self, slot: int, first: int, stop: int, columns: list[str] | None = None) -> Iterator[pa.Table]:
         """Yield a slot's rows with offsets in [first, stop), as tables of up to about 32 MiB.

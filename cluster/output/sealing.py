@@ -17,7 +17,7 @@ from cluster.output.rows import Row, RowColumns
 from cluster.output.write_ahead import Rows
 from cluster.wire.content import CONTENT, take_content
 
-BREATH_US = 1000
+YIELD_US = 1000
 ROW_US = 10
 SUBSCRIPTIONS_PER_US = 20
 """The work between two releases of the GIL, and the estimated costs per row and per subscription id."""
@@ -47,12 +47,12 @@ def client_name(client: int, names: Mapping[int, str]) -> str:
 
 
 def table_of_rows(
-    slot: int, records: Iterable[Rows], names: Mapping[int, str], breathe: Callable[[], None] = lambda: None
+    slot: int, records: Iterable[Rows], names: Mapping[int, str], yield_gil: Callable[[], None] = lambda: None
 ) -> pa.Table:
     """Return the rows of a slot's records, in order, as a table of SCHEMA."""
     pieces: list[pa.Table] = []
     columns = RowColumns(slot)
-    left_us = BREATH_US
+    left_us = YIELD_US
     size = 0
     for record in records:
         offset, released_us, matched = record.offset, record.released_us, record.matched
@@ -81,13 +81,13 @@ def table_of_rows(
             left_us -= ROW_US + len(subscriptions) // SUBSCRIPTIONS_PER_US
             size += len(row.payload)
             if len(columns) == PIECE_ROWS or columns.subscriptions >= PIECE_SUBSCRIPTIONS or size >= PIECE_BYTES:
-                breathe()
+                yield_gil()
                 pieces.append(columns.table())
                 columns = RowColumns(slot)
                 left_us = size = 0
             if left_us <= 0:
-                left_us = BREATH_US
-                breathe()
+                left_us = YIELD_US
+                yield_gil()
     pieces.append(columns.table())
     # Readers expect a single chunk. pyarrow releases the GIL while combining.
     return pa.concat_tables(pieces).combine_chunks()

@@ -58,7 +58,7 @@ class SlotLog:
                 held = self.manifest.claim
                 if held.run == claim.run and held.incarnation > claim.incarnation:
                     raise FencedError(
-                        f"incarnation {held.incarnation} has the log of slot {slot}",
+                        f"incarnation {held.incarnation} has taken over the log of slot {slot}",
                         expected=claim.incarnation,
                         found=held.incarnation,
                     )
@@ -104,7 +104,7 @@ class SlotLog:
         """
         with self._locks.locked(self._lock):
             if newest(self.disk.names(self._folder)) != self._name:
-                raise FencedError(f"another writer than that of term {self.term} has the log of slot {self.slot}")
+                raise FencedError(f"the writer of term {self.term} has been replaced in slot {self.slot}")
             path = f"{self._folder}/{self._name}"
             if self.manifest.lines >= LINES_MAX or self.disk.size(path) != self.manifest.end:
                 self._begin(self._roll + 1)

@@ -47,11 +47,11 @@ from cluster.output.write_ahead import (
 REWRITE_BYTES = 1 << 20
 """A names or marks file is rewritten when it exceeds this size plus four times its live data."""
 
-PORTION_BYTES = 64 << 20
+CHUNK_BYTES = 64 << 20
 """Maximum estimated size of the rows sealed at once. By default a write-ahead file is a quarter of this."""
 
 
-def no_room(error: OSError) -> bool:
+def is_disk_full(error: OSError) -> bool:
     """Return whether an error means that the disk or the quota is full, so that a retry may succeed."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
@@ -139,7 +139,7 @@ class SlotWriter:
             try:
                 self._file.write(b"".join(records))
             except OSError as error:
-                if no_room(error):
+                if is_disk_full(error):
                     self._file.cut(position)
                 raise
             self.next = following
@@ -159,7 +159,7 @@ class SlotWriter:
             try:
                 self._names_file.write(encode_record(Names(names, ended)))
             except OSError as error:
-                if not no_room(error):
+                if not is_disk_full(error):
                     raise
                 self._names_file.cut(position)
             self._names_written = True
@@ -231,7 +231,7 @@ class SlotWriter:
 
     # Sealing
 
-    def seal_all(self, breathe: Callable[[], None] = lambda: None) -> int:
+    def seal_all(self, yield_gil: Callable[[], None] = lambda: None) -> int:
         """Seal all closed write-ahead files, oldest first, and return their number.
 
         Args:
@@ -244,7 +244,7 @@ class SlotWriter:
         sealed = 0
         while self._closed:
             closed = self._closed[0]
-            self._seal(closed, breathe)
+            self._seal(closed, yield_gil)
             with self._mutex:
                 self._closed.popleft()
                 if closed.file in self._unsynced:
@@ -253,7 +253,7 @@ class SlotWriter:
             sealed += 1
         return sealed
 
-    def _seal(self, closed: _Closed, breathe: Callable[[], None]) -> None:
+    def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
         found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
         stop = max(closed.next, found.next)
         rows = [one for one in found.rows if one.offset >= self.log.manifest.next]
@@ -263,11 +263,11 @@ class SlotWriter:
         if rows or lost or stop > self.log.manifest.next:
             with self._mutex:
                 names = {**self._inherited, **self._names}
-            portions = list(_portions(rows)) or [[]]
-            ends = [*(portion[0].offset for portion in portions[1:]), max(stop, self.log.manifest.next)]
-            for portion, end in zip(portions, ends, strict=True):
+            chunks = list(_chunks(rows)) or [[]]
+            ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
+            for chunk, end in zip(chunks, ends, strict=True):
                 gone = [one for one in lost if self.log.manifest.next <= one.first < end]
-                table = table_of_rows(self.slot, portion, names, breathe)
+                table = table_of_rows(self.slot, chunk, names, yield_gil)
                 for segment in self.log.seal(table, end, gone):
                     self.sealed_rows += segment.rows
                     self.sealed_segments += 1
@@ -324,7 +324,7 @@ class SlotWriter:
             self._marks_file.write(encode_record(_marks(self._marks, fresh)))
             self._marks_file.sync()
         except OSError as error:
-            if no_room(error):
+            if is_disk_full(error):
                 self._marks_file.cut(position)
             raise
         if position > REWRITE_BYTES + 4 * 40 * len(self._marks):
@@ -368,20 +368,20 @@ class SlotWriter:
             self._unsynced = []
 
 
-def _portions(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
+def _chunks(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
     """Split records into chunks that are sealed separately, to bound the memory for decoded rows."""
-    portion: list[Rows] = []
+    chunk: list[Rows] = []
     size = 0
     for one in rows:
         # Once decoded, a subscription id takes twice its encoded size, and a client id about four times.
         own = sum(len(hits.payload) + 2 * len(hits.numbers) + 4 * len(hits.clients) for hits in one.matched.hits)
-        if portion and size + own > PORTION_BYTES:
-            yield portion
-            portion, size = [], 0
-        portion.append(one)
+        if chunk and size + own > CHUNK_BYTES:
+            yield chunk
+            chunk, size = [], 0
+        chunk.append(one)
         size += own
-    if portion:
-        yield portion
+    if chunk:
+        yield chunk
 
 
 def _marks(marks: WrittenMarks, keys: Iterable[Key]) -> Marks:

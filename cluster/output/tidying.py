@@ -90,7 +90,7 @@ class Tidying:
         while self._going and self._going[0][0] <= now_s:
             self._log.disk.remove(self._going.popleft()[1])
 
-    def _let_go(self, paths: list[str], now_s: float) -> None:
+    def _delete_later(self, paths: list[str], now_s: float) -> None:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
     def _sweep(self, now_s: float) -> None:
@@ -101,7 +101,7 @@ class Tidying:
             if folder.startswith("date="):
                 names = self._log.disk.names(folder)
                 left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
-                self._let_go([path for path in left if path not in known], now_s)
+                self._delete_later([path for path in left if path not in known], now_s)
 
     def _expire(self, now_s: float) -> bool:
         settings, manifest = self._settings, self._log.manifest
@@ -120,7 +120,7 @@ class Tidying:
         first = max(manifest.first, *(one.last + 1 for one in gone))
         paths = [one.path for one in gone]
         self._log.commit(Change(why="expire", first=first, next=manifest.next, removed=paths))
-        self._let_go(paths, now_s)
+        self._delete_later(paths, now_s)
         self.expired += len(gone)
         return True
 
@@ -161,7 +161,7 @@ class Tidying:
                 raise
             return True
         self._commit("compact", added, group)
-        self._let_go([one.path for one in group], now_s)
+        self._delete_later([one.path for one in group], now_s)
         self.merged += len(group)
         return True
 

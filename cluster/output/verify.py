@@ -70,7 +70,9 @@ def verify(disk: Disk, local: Disk | None = None) -> Verified:
                 findings.append(Finding(True, slot, "", "has write-ahead files and no manifest"))
             continue
         if log.torn(slot):
-            findings.append(Finding(False, slot, "", f"{log.torn(slot)} bytes at the manifest's end are no line"))
+            findings.append(
+                Finding(False, slot, "", f"{log.torn(slot)} bytes at the manifest's end are an incomplete line")
+            )
         offsets = _Offsets()
         for segment in log.segments(slot):
             listed.add(segment.path)
@@ -128,14 +130,14 @@ class _SegmentCheck:
         if self.rows and (self._first, self._last) != (segment.first, segment.last):
             yield wrong(f"offsets {self._first} to {self._last}, the manifest says {segment.first} to {segment.last}")
         if not self._rises:
-            yield wrong("offsets do not rise")
+            yield wrong("offsets are not ascending")
         if not self._of_the_day:
             yield wrong("holds rows of another day")
         if not self._of_the_slot:
             yield wrong("holds rows of another slot")
 
 
-class _Doubles:
+class _Duplicates:
     """Counts duplicates in a stream of numbers, and tracks the smallest duplicate."""
 
     def __init__(self) -> None:
@@ -155,7 +157,7 @@ class _Offsets:
     """Finds duplicate and missing offsets in one slot."""
 
     def __init__(self) -> None:
-        self._found = _Doubles()
+        self._found = _Duplicates()
 
     def take(self, table: pa.Table) -> None:
         self._found.take(int64s(table.column("offset")))
@@ -163,7 +165,7 @@ class _Offsets:
     def findings(self, log: Log, slot: int) -> Iterator[Finding]:
         found = self._found
         if found.count:
-            yield Finding(True, slot, "", f"{found.count} offsets are there twice, the first {found.first}")
+            yield Finding(True, slot, "", f"{found.count} offsets are duplicated, starting at {found.first}")
         position, after = log.slots()[slot]
         missing: list[tuple[int, int]] = []
         for one in sorted(log.lost(slot), key=lambda one: one.first):
@@ -181,16 +183,16 @@ class _Publications:
     """Finds duplicate sequence numbers per publisher instance, across all slots."""
 
     def __init__(self) -> None:
-        self._seen: dict[tuple[str, int], _Doubles] = {}
+        self._seen: dict[tuple[str, int], _Duplicates] = {}
 
     def take(self, table: pa.Table) -> None:
         for key, sequences in _by_publisher(table):
-            self._seen.setdefault(key, _Doubles()).take(sequences)
+            self._seen.setdefault(key, _Duplicates()).take(sequences)
 
     def findings(self) -> Iterator[Finding]:
         for (publisher, instance), one in sorted(self._seen.items()):
             if one.count:
-                text = f"{one.count} publications of {publisher!r} ({instance}) are there twice, the first {one.first}"
+                text = f"{one.count} publications of {publisher!r} ({instance}) are duplicated, starting at {one.first}"
                 yield Finding(True, -1, "all slots", text)
 
 
@@ -214,7 +216,7 @@ def _check_left(disk: Disk, local: Disk, log: Log, listed: set[str]) -> Iterator
         if folder.startswith("date="):
             for name in disk.names(folder):
                 if f"{folder}/{name}" not in listed:
-                    yield Finding(False, -1, f"{folder}/{name}", "is listed by no manifest")
+                    yield Finding(False, -1, f"{folder}/{name}", "is not listed in any manifest")
     for slot, there in log.slots().items():
         for file in read_wal(local, slot, there.next):
             waiting = sum(one.matched.rows for one in file.rows if one.offset >= there.next)

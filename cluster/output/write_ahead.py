@@ -170,7 +170,7 @@ class WalFile:
     next: int = 0
     """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
-    void: int = 0
+    discarded: int = 0
     """Number of rows discarded because they came from a superseded writer or follow a torn write."""
     damaged: list[tuple[int, int]] = field(default_factory=list)
     torn: int = 0
@@ -198,16 +198,16 @@ def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
     for file in reversed(files):
         if stop is not None:
             kept = [rows for rows in file.rows if rows.offset < stop]
-            file.void = sum(rows.matched.rows for rows in file.rows[len(kept) :])
+            file.discarded = sum(rows.matched.rows for rows in file.rows[len(kept) :])
             file.rows = kept
             file.first, file.next = min(file.first, stop), min(file.next, stop)
         if file.first >= 0:
             stop = file.first if stop is None else min(stop, file.first)
-    _give_up(files, sealed)
+    _discard_after_tear(files, sealed)
     return files
 
 
-def _give_up(files: list[WalFile], sealed: int) -> None:
+def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
     """Discard the files after a torn write. Files are synced in order, so their rows were never acknowledged.
 
     If a later file was synced, the gap is corruption instead, and the later rows are kept.
@@ -219,7 +219,7 @@ def _give_up(files: list[WalFile], sealed: int) -> None:
         if end is not None and file.first > max(end, sealed):
             promised = any(rows.synced for later in files[at:] for rows in later.rows)
             if not promised:
-                file.void += sum(rows.matched.rows for rows in file.rows)
+                file.discarded += sum(rows.matched.rows for rows in file.rows)
                 file.rows = []
                 file.first = file.next = max(end, sealed)
         end = file.next
@@ -240,7 +240,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
         match record:
             case FileHead(of, offset):
                 if of != slot:
-                    raise OutputError(f"is of slot {of}", file=path, expected=slot, found=of)
+                    raise OutputError(f"belongs to slot {of}", file=path, expected=slot, found=of)
                 file.first = file.next = offset
             case Rows():
                 if file.first < 0:
@@ -248,7 +248,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
                 file.rows.append(record)
                 file.next = record.offset + record.matched.rows
             case _:
-                raise OutputError(f"holds {type(record).__name__}, which is of another file", file=path)
+                raise OutputError(f"holds {type(record).__name__}, which belongs in another kind of file", file=path)
     return file
 
 
@@ -267,7 +267,7 @@ def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
             ]
         except FileNotFoundError:
             continue  # the file was rewritten since the listing
-    raise OutputError(f"files of {kind} vanish as fast as they are listed", file=folder)
+    raise OutputError(f"files of {kind} keep being replaced while they are read", file=folder)
 
 
 def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMarks:

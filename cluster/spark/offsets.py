@@ -34,7 +34,7 @@ def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
         if offset > ends.get(slot, 0):
             raise SparkError(
                 f"slot {slot}: the query has read up to offset {offset}, and the log ends at {ends.get(slot, 0)}: "
-                "this is not the log that its checkpoint is of"
+                "the checkpoint belongs to another log"
             )
     waiting = {slot: end - start.get(slot, 0) for slot, end in sorted(ends.items())}
     total = sum(waiting.values())

@@ -36,7 +36,7 @@ from cluster.output.reader import Log, open_log
 from cluster.spark import offsets, pruning
 from cluster.spark.columns import arrow_schema, spark_schema
 from cluster.spark.options import Options, read_options
-from cluster.spark.portions import Piece, Portion, gone, portions, read_portion
+from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
 
 _log = logging.getLogger(__name__)
 
@@ -84,11 +84,11 @@ class BatchReader(DataSourceReader):
         for slot in log.slots():
             check_lost(self._options, log, slot, 0, log.slots()[slot].next)
         pieces = [Piece(one) for one in log.segments() if pruning.may_hold(self._filters, one)]
-        return portions(pieces, os.cpu_count() or 1)
+        return plan_partitions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
-        if isinstance(partition, Portion):  # Spark passes a placeholder if there are no partitions
-            yield from read_portion(partition, self._schema, self._options, self._filters)
+        if isinstance(partition, SegmentPartition):  # Spark passes a placeholder if there are no partitions
+            yield from read_partition(partition, self._schema, self._options, self._filters)
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
@@ -106,7 +106,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def initialOffset(self) -> dict[str, int]:
         """Return the starting offsets of a query that has no checkpoint."""
-        return offsets.to_json(offsets.starting(self._options.starting_offsets, self._looked().slots()))
+        return offsets.to_json(offsets.starting(self._options.starting_offsets, self._refreshed().slots()))
 
     def getDefaultReadLimit(self) -> ReadLimit:
         """Return the read limit set by the maxOffsetsPerTrigger option."""
@@ -129,7 +129,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             }
         if not self._options.fail_on_data_loss:
             # Skip rows deleted by retention, so that they do not count towards the read limit.
-            there = self._looked().slots()
+            there = self._refreshed().slots()
             begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in there.items()} | {
                 slot: offset for slot, offset in begin.items() if slot not in there
             }
@@ -142,7 +142,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def partitions(self, start: dict[str, int], end: dict[str, int]) -> Sequence[InputPartition]:
         """Return the input partitions for the offsets from `start` up to but excluding `end`."""
-        log = self._looked()
+        log = self._refreshed()
         begin = offsets.from_json(start)
         pieces: list[Piece] = []
         for slot, stop in offsets.from_json(end).items():
@@ -153,7 +153,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             if there is None or there.next < stop:
                 raise SparkError(
                     f"slot {slot}: the checkpoint names offsets up to {stop}, and the log ends at "
-                    f"{0 if there is None else there.next}: this is not the log that it is of"
+                    f"{0 if there is None else there.next}: the checkpoint belongs to another log"
                 )
             if first < there.first:
                 gone(self._options, OffsetsGoneError(slot, first, there.first))
@@ -161,19 +161,19 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             for one in log.segments(slot, first, stop):
                 inside = first <= one.first and one.last < stop
                 pieces.append(Piece(one) if inside else Piece(one, first, stop))
-        return portions(pieces, os.cpu_count() or 1)
+        return plan_partitions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
-        assert isinstance(partition, Portion)
-        yield from read_portion(partition, self._schema, self._options)
+        assert isinstance(partition, SegmentPartition)
+        yield from read_partition(partition, self._schema, self._options)
 
     def commit(self, end: dict[str, int]) -> None:
         """Do nothing, because retention does not wait for readers."""
 
     def _ends(self) -> offsets.Offsets:
-        return {slot: one.next for slot, one in self._looked().slots().items()}
+        return {slot: one.next for slot, one in self._refreshed().slots().items()}
 
-    def _looked(self) -> Log:
+    def _refreshed(self) -> Log:
         """Return the log, refreshed to its latest committed state."""
         if self._log is None:
             self._log = open_sealed(self._options.path)
@@ -185,7 +185,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 def open_sealed(path: str) -> Log:
     """Open the log, first sealing any write-ahead files of a stopped cluster. Raises OutputError."""
     for slot, reason in seal_ended_at(path).failed.items():
-        _log.warning("%s: slot %d: rows that wait to be sealed are not read: %s", path, slot, reason)
+        _log.warning("%s: slot %d: unsealed rows cannot be read: %s", path, slot, reason)
     return open_log(path)
 
 
@@ -195,5 +195,5 @@ def check_lost(options: Options, log: Log, slot: int, first: int, stop: int) -> 
         if one.first < stop and one.last >= first and options.fail_on_data_loss:
             raise SparkError(
                 f"slot {slot}: offsets {one.first} to {one.last} were lost to damage of {one.file}; "
-                "option failOnDataLoss=false reads what there is"
+                "option failOnDataLoss=false skips the lost rows"
             )

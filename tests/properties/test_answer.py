@@ -15,7 +15,7 @@ import pytest
 
 from cluster import parse
 from cluster.config import Config, OutputSettings
-from cluster.index import DecodedBatch, Hits, Room, Scan, answer
+from cluster.index import DecodedBatch, Hits, ReusableBuffer, Scan, answer
 from cluster.index.answers import Columns
 from cluster.language import encode_normal
 from cluster.matcher.machine import Matcher
@@ -49,7 +49,7 @@ def packed(kind: str, numbers: Sequence[int]) -> bytes:
 
 
 def modelled(
-    pieces: list[bytes], refused: set[int], rows: list[Row], chosen: list[int], bits: int, shown: bool
+    pieces: list[bytes], refused: set[int], rows: list[Row], chosen: list[int], bits: int, send_all: bool
 ) -> tuple[int, Columns]:
     """Return what `answer` promises. rows: (publication, client, subscription), sorted; chosen: publications."""
     matched, notifications, clients, matches, numbers, payload = [], [], [], [], [], []
@@ -57,7 +57,7 @@ def modelled(
     for place, publication in enumerate(chosen):
         own = [row for row in rows if row[0] == publication]
         with_hits += bool(own)
-        if not own and not (shown and publication not in refused):
+        if not own and not (send_all and publication not in refused):
             continue
         matched.append(place)
         payload.append(pieces[publication])
@@ -91,11 +91,11 @@ def lengths_of(pieces: list[bytes]) -> bytes:
 @pytest.mark.parametrize("seed", range(8))
 def test_an_answer_is_what_the_model_says(seed: int) -> None:
     rng = random.Random(seed)
-    batch_room, answer_room = Room(), Room()
+    batch_buffer, answer_buffer = ReusableBuffer(), ReusableBuffer()
     for _ in range(150):
         pieces = [random_piece(rng) for _ in range(rng.choice((0, 1, 1, 1, 2, 3, 10, 40)))]
-        rooms = rng.random() < 0.7
-        batch = DecodedBatch(lengths_of(pieces), b"".join(pieces), room=batch_room if rooms else None)
+        buffers = rng.random() < 0.7
+        batch = DecodedBatch(lengths_of(pieces), b"".join(pieces), buffer=batch_buffer if buffers else None)
         refused = {place for place, _ in batch.rejected}
         bits = rng.choice((20, 4))
         share = rng.choice((0.0, 0.1, 0.5, 1.0))
@@ -113,15 +113,15 @@ def test_an_answer_is_what_the_model_says(seed: int) -> None:
         assert hits.tuples() == rows
         cuts = sorted(rng.randint(0, len(pieces)) for _ in range(rng.choice((0, 1, 5))))
         stretches = [*zip([0, *cuts], [*cuts, len(pieces)], strict=True)]
-        for shown in (False, True):
+        for send_all in (False, True):
             ranges: list[int] = []
             chosen: list[int] = []
             for begin, end in stretches:
                 if rng.random() < 0.6 or len(stretches) == 1:
                     ranges += (begin, end)
                     chosen += range(begin, end)
-            found = answer(batch, hits, ranges, bits, shown, answer_room if rooms else None)
-            assert found == modelled(pieces, refused, rows, chosen, bits, shown)
+            found = answer(batch, hits, ranges, bits, send_all, answer_buffer if buffers else None)
+            assert found == modelled(pieces, refused, rows, chosen, bits, send_all)
 
 
 class Bench:
@@ -189,12 +189,12 @@ class Bench:
         checked = DecodedBatch(batch.lengths, batch.payload)
         reasons = dict(checked.rejected)
         rows = self.scan.match(checked).tuples()
-        shown = self._all and teller_of(batch.expect, batch.sequence) == 0
+        send_all = self._all and teller_of(batch.expect, batch.sequence) == 0
         sent = []
         for slot in sorted({exit_point for exit_point, _, _ in stretches}):
             own = [at for at, (exit_point, _, _) in enumerate(stretches) if exit_point == slot]
             chosen = [one for at in own for one in range(stretches[at][1], stretches[at][2])]
-            _, columns = modelled(pieces, set(reasons), rows, chosen, 20, shown)
+            _, columns = modelled(pieces, set(reasons), rows, chosen, 20, send_all)
             rejected = [(place, reasons[one]) for place, one in enumerate(chosen) if one in reasons]
             first = batch.exit_sequences[own[0]]
             runs = [batch.runs[at] for at in own]

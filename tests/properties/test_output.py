@@ -244,7 +244,7 @@ def test_a_stopped_writer_that_goes_on_changes_nothing() -> None:
         written += named
     assert all(read_marks(disk).upto[key] >= mark for key, mark in marks.items())
     former.rotate()
-    with pytest.raises(FencedError, match="another writer"):
+    with pytest.raises(FencedError, match="has been replaced"):
         former.seal_all()
     with pytest.raises(FencedError, match="incarnation 2"):
         SlotWriter(disk, disk, 1, Claim("run", 1), SETTINGS)
@@ -336,7 +336,7 @@ def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) ->
         bit = rng.randrange(8 * len(node.data))
         node.data[bit // 8] ^= 1 << bit % 8
         found = verify(twin)
-        assert found.findings[0].problem or "no line" in found.findings[0].what
+        assert found.findings[0].problem or "incomplete line" in found.findings[0].what
         assert not set(served(twin)) - set(written)
 
 

@@ -150,7 +150,7 @@ def test_an_exit_point_that_starts_waits_for_who_seals(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     sealing = disk.owned(RUNNING)
     assert sealing is not None
-    with sealing, pytest.raises(OutputError, match="seals the log from outside"):
+    with sealing, pytest.raises(OutputError, match="another process is sealing the log"):
         join(disk, 0.0)
     with join(disk), join(disk, 0.0):
         assert disk.owned(RUNNING) is None

@@ -29,7 +29,7 @@ from cluster.wire.codec import decode_message, encode_message
 LIVE = 3000
 """Machines kept in memory; others are made again from their history when they are needed."""
 
-CONSTANT = frozenset({"targets", "sources", "_rooms"})
+CONSTANT = frozenset({"targets", "sources", "_buffers"})
 """Attributes left out of the comparison: they follow from others and never change, or are empty between two events."""
 
 IRRELEVANT = frozenset(

@@ -138,7 +138,7 @@ class Graph:
         self.story: list[str] | None = None  # what happens, while somebody wants to know
         self._patches = [
             patch.multiple(
-                transfer, WINDOW_ENTRIES=1, TELL_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
+                transfer, WINDOW_ENTRIES=1, ACK_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
             ),
             patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable, SWEEP_ENTRIES=1),
             patch.multiple(assembly, Role=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None),
@@ -592,7 +592,7 @@ class Graph:
                 require(machine._transfer is None and not machine._removed, f"{peer} keeps something of a view change")
                 own = [one for one in rows if one not in machine._leftovers]
                 require(len(rows) - len(own) == len(machine._leftovers), f"{peer} would sweep out what is not there")
-                require(not machine._leftovers.in_the_way, f"{peer} rests, and something is in the way")
+                require(not machine._leftovers.urgent, f"{peer} rests, and something is in the way")
                 strays = [one for one in own if view.holders(one)[0] != peer.slot]
                 require(not strays, f"{peer} holds {strays}, which are others'")
                 held += own

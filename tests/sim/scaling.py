@@ -272,7 +272,7 @@ class Scaling:
             machine = role.machine
             if isinstance(machine, Matcher) and machine._transfer is not None:
                 for target, departure in machine._transfer._departures.items():
-                    flight = departure.flight - machine._transfer.sent_on
+                    flight = departure.in_flight - machine._transfer.sent_on
                     limit = transfer.WINDOW_ENTRIES
                     require(
                         flight <= limit, f"{peer}: {flight} on their way to matcher {target}, the window is {limit}"

@@ -88,10 +88,10 @@ def version_ignored(replace: Replace) -> None:
 @mutant("a matcher is ready before it has heard that nothing more comes", seeds=80, scenario="matchers")
 def ready_without_the_end(replace: Replace) -> None:
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
-        if self._unmarked or self._said:
+        if self._unmarked or self._reported:
             return
         if all(departure.walked for departure in self._departures.values()):
-            self._said = True
+            self._reported = True
             out.append(Send(Peer("coordinator", 0), Ready(self.after.epoch, self.entries, self.bytes)))
 
     replace(GroupTransfer, "_finish", finish)
@@ -126,9 +126,9 @@ def credit_ignored(replace: Replace) -> None:
     original = GroupTransfer._walk
 
     def walk(self: GroupTransfer, target: int, departure: Any, left: int, out: list[Instruction]) -> int:
-        flight, departure.flight = departure.flight, -(1 << 40)
+        flight, departure.in_flight = departure.in_flight, -(1 << 40)
         left = original(self, target, departure, left, out)
-        departure.flight += flight + (1 << 40)
+        departure.in_flight += flight + (1 << 40)
         return left
 
     replace(GroupTransfer, "_walk", walk)
@@ -171,8 +171,8 @@ def swap_on_the_first_marker(replace: Replace) -> None:
 
 @mutant("a matcher keeps what has moved away", seeds=10, scenario="matchers")
 def nothing_is_swept(replace: Replace) -> None:
-    original = Matcher._forget_next
-    replace(Matcher, "_forget_next", lambda self, foreign: original(self, {}))
+    original = Matcher._end_view_change
+    replace(Matcher, "_end_view_change", lambda self, foreign: original(self, {}))
 
 
 @mutant("what is still to be swept out makes a copy of it that comes back outdated", seeds=200, scenario="matchers")

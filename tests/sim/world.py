@@ -191,7 +191,7 @@ class World:
             patch.multiple(
                 transfer,
                 WINDOW_ENTRIES=WINDOW,
-                TELL_ENTRIES=2,
+                ACK_ENTRIES=2,
                 CHUNK_ENTRIES=2,
                 EARNED_US=0,
                 STEP_US=2 * transfer.TAKE_US,

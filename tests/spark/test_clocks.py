@@ -68,9 +68,9 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path) -> No
     counted = running.count_times(log, columns)
     assert counted == Times(publications=len(TIMES), without=1, unread=3, ahead=2)
     assert counted.words(columns) == [
-        "3 of 19 publications have a `time` that is no time; the time of publishing counts instead",
+        "3 of 19 publications have a `time` that is not a valid time; the publish time is used instead",
         "2 of 19 publications have a `time` more than 3,600 s after they were accepted; "
-        "the time of publishing counts instead",
+        "the publish time is used instead",
     ]
 
 

@@ -48,6 +48,6 @@ def test_rows_that_are_gone_end_the_query_with_their_name(spark: SparkSession, t
     append(log, 0, readings(40, 40))
     append(log, 0, readings(80, 40))
     expire(log, 0, 80)
-    gone = "slot 0: offset 40 is gone, retention has removed what was before 80; option failOnDataLoss=false"
+    gone = "slot 0: offset 40 is gone, retention has deleted the offsets before 80; option failOnDataLoss=false"
     with pytest.raises(PySparkException, match=gone):
         finish(lambda: start(spark, log, checkpoint, sink, availableNow=True))

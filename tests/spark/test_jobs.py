@@ -385,9 +385,9 @@ def test_streams_end_with_what_a_finished_run_has(done: Path, followed: Path) ->
 
 def test_a_stream_and_a_finished_run_do_not_mix(spark: SparkSession, log: Path, done: Path, followed: Path) -> None:
     source = plain(log)
-    with pytest.raises(SparkError, match="a stream keeps this table"):
+    with pytest.raises(SparkError, match="a stream updates this table"):
         running.run_batch("topk", source.read(spark), OPTIONS, followed)
-    with pytest.raises(SparkError, match="no stream keeps it"):
+    with pytest.raises(SparkError, match="without a stream checkpoint"):
         running.start("topk", source.follow(spark), OPTIONS, done, trigger_s=None)
 
 

@@ -67,9 +67,9 @@ def by(log: DataFrame, *keys: Column | str) -> DataFrame:
     frame = grouped.agg(
         F.count("delay_ms").alias("publications"), shares.alias("shares"), F.max("delay_ms").alias("max_ms")
     )
-    figures = [F.col("shares")[place].alias(f"p{share}_ms") for place, share in enumerate((50, 95, 99))]
+    percentiles = [F.col("shares")[place].alias(f"p{share}_ms") for place, share in enumerate((50, 95, 99))]
     kept = [name for name in frame.columns if name not in ("publications", "shares", "max_ms")]
-    return frame.select(*kept, "publications", *figures, "max_ms")
+    return frame.select(*kept, "publications", *percentiles, "max_ms")
 
 
 def minutes(log: DataFrame) -> DataFrame:
@@ -146,8 +146,8 @@ def around_transitions(log: DataFrame, options: JobOptions) -> DataFrame:
     keys = ["number", "phase"]
     released = log.select("time_accepted", "time_released")
     within = (F.col("time_released") >= F.col("start")) & (F.col("time_released") < F.col("end"))
-    figures = by(released.join(F.broadcast(frame.select(*keys, "start", "end")), within), *keys)
-    joined = frame.join(figures, keys, "left").fillna(0, ["publications"])
+    percentiles = by(released.join(F.broadcast(frame.select(*keys, "start", "end")), within), *keys)
+    joined = frame.join(percentiles, keys, "left").fillna(0, ["publications"])
     columns = [part.split()[0] for part in SPAN_COLUMNS.split(", ")]
     return joined.select(*columns, "publications", "p50_ms", "p95_ms", "p99_ms", "max_ms")
 

@@ -68,12 +68,12 @@ def judged(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
     )
 
 
-def episodes(periods_judged: DataFrame) -> DataFrame:
+def episodes(compared: DataFrame) -> DataFrame:
     """Return the runs of consecutive periods above a limit that reach the limit's minimum length.
 
     `last` is the start of a run's last period, and `hours` its duration (whole days for eight-hour means).
     """
-    above = periods_judged.where("above")
+    above = compared.where("above")
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     islands = above.withColumn("island", F.col("ordinal") - F.row_number().over(order))
     runs = islands.groupBy("limit", "station", "island").agg(
@@ -92,21 +92,21 @@ def episodes(periods_judged: DataFrame) -> DataFrame:
     )
 
 
-def exceedances(periods_judged: DataFrame) -> DataFrame:
+def exceedances(compared: DataFrame) -> DataFrame:
     """Return the periods above a limit, omitting runs shorter than the limit's `consecutive` count."""
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     island = Window.partitionBy("limit", "station", "island")
-    above = periods_judged.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))
+    above = compared.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))
     long_enough = above.withColumn("run", F.count("mean").over(island)).where(F.col("run") >= F.col("consecutive"))
     return long_enough.select(*_columns())
 
 
-def compliance(periods_judged: DataFrame, runs: DataFrame) -> DataFrame:
+def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
     """Return, per limit, station and year, the number and duration of exceedances and whether the limit was met.
 
     `coverage` is the fraction of the year's periods with data, or of its hours for a yearly mean.
     """
-    counted = periods_judged.groupBy("limit", "station", "year").agg(
+    counted = compared.groupBy("limit", "station", "year").agg(
         *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "value", "unit")),
         F.first("allowed").alias("allowed"),
         F.first("consecutive").alias("consecutive"),
@@ -143,12 +143,12 @@ def compliance(periods_judged: DataFrame, runs: DataFrame) -> DataFrame:
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     """Return the exceedance, episode and compliance tables."""
     limits = _given(options)
-    judged_periods = judged(readings(log, options.columns), limits, options.columns.timezone).cache()
-    runs = episodes(judged_periods)
+    compared = judged(readings(log, options.columns), limits, options.columns.timezone).cache()
+    runs = episodes(compared)
     return [
-        FinishedTable(EXCEEDANCES, exceedances(judged_periods)),
+        FinishedTable(EXCEEDANCES, exceedances(compared)),
         FinishedTable(EPISODES, runs),
-        FinishedTable(COMPLIANCE, compliance(judged_periods, runs)),
+        FinishedTable(COMPLIANCE, compliance(compared, runs)),
     ]
 
 
@@ -160,7 +160,7 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     limits = _given(options)
     hourly = Limits(limits=tuple(each for each in limits.limits if each.averaging == "hour" and each.consecutive == 1))
     if not hourly.limits:
-        raise ConfigError("limits: none is hourly, and a stream keeps those alone")
+        raise ConfigError("limits: none is hourly, and streaming supports only hourly limits")
     wanted = sorted({limit.quantity for limit in hourly.limits})
     found = followed(log, options.columns).where(F.col("quantity").isin(wanted))
     beside = F.broadcast(limits_frame(log.sparkSession, hourly))

@@ -257,17 +257,17 @@ def _delays(timed: DataFrame) -> tuple[int, list[Delay]]:
     length_s = (ends[1] - ends[0]) / 1e6
     width = next((each for each in BUCKETS_S if length_s / each <= BUCKETS_MAX), BUCKETS_S[-1])
     bucket = F.window("time_released", f"{width} seconds").alias("span")
-    frame = delay.by(timed, bucket).select(F.unix_micros("span.start"), "publications", *_FIGURES)
+    frame = delay.by(timed, bucket).select(F.unix_micros("span.start"), "publications", *_PERCENTILES)
     return width, [Delay(delay.from_us(us), *rest) for us, *rest in sorted(map(tuple, frame.collect()))]
 
 
-_FIGURES = ("p50_ms", "p95_ms", "p99_ms", "max_ms")
+_PERCENTILES = ("p50_ms", "p95_ms", "p99_ms", "max_ms")
 
 
 def _phases(timed: DataFrame, options: JobOptions) -> list[Phase]:
     edges = (F.unix_micros("start"), F.unix_micros("end"))
     frame = delay.around_transitions(timed, options).select(
-        "number", "label", "phase", *edges, "publications", *_FIGURES
+        "number", "label", "phase", *edges, "publications", *_PERCENTILES
     )
     rows = sorted(map(tuple, frame.collect()), key=lambda row: (row[0], delay.PHASES.index(row[2])))
     return [

@@ -49,10 +49,10 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
         if self.columns.timezone not in zoneinfo.available_timezones():
             raise ConfigError(f"timezone: {self.columns.timezone!r} is not in the time zone database")
         if self.window_s % self.slide_s:
-            raise ConfigError(f"window: {self.window_s} s is no whole number of slides of {self.slide_s} s")
+            raise ConfigError(f"window: {self.window_s} s is not a multiple of the slide of {self.slide_s} s")
         if self.watermark_s < 3_600 and self.columns.timezone != "UTC":
             # When daylight saving ends a local hour repeats, and a shorter watermark would drop the repetition.
-            raise ConfigError(f"watermark: {self.watermark_s} s, with a time zone the least is 3600 s")
+            raise ConfigError(f"watermark: {self.watermark_s} s, with a time zone the minimum is 3600 s")
         return self
 
 

@@ -7,9 +7,9 @@ from html import escape
 from pathlib import Path
 
 from cluster.readings.limits import Limit
-from cluster.spark.jobs import figures
+from cluster.spark.jobs import charts
+from cluster.spark.jobs.charts import GRADES, name_of
 from cluster.spark.jobs.facts import Compliance, Facts, Phase, length_of
-from cluster.spark.jobs.figures import GRADES, name_of
 from cluster.spark.jobs.svg import number
 
 STYLE = Path(__file__).with_name("report.css")
@@ -20,7 +20,7 @@ AVERAGINGS = {"hour": "hour", "eight_hours": "8 hours, day's highest", "day": "d
 HEAT_MAPS = 4
 
 AGAIN = '<meta http-equiv="refresh" content="5">'
-MORE = "<p>More follows in a moment; this page shows it by itself.</p>"
+MORE = "<p>More results are being computed; this page reloads automatically.</p>"
 
 Cell = tuple[str, str]
 """A table cell's CSS class ("n" for numbers, else empty) and its HTML content."""
@@ -103,7 +103,7 @@ def _summary(facts: Facts) -> str:
         ("Stations", f"{stations}", f"{len(facts.quantities)} quantities"),
     ]
     for each in _sets(facts):
-        wrong = figures.exceeded(facts.compliance, each)
+        wrong = charts.exceeded(facts.compliance, each)
         judged = {one.station for one in facts.compliance if one.set == each}
         cards.append((each, f"{len(wrong)} of {len(judged)}", "stations with a limit exceeded"))
     if facts.summary is not None:
@@ -141,7 +141,7 @@ def _sets(facts: Facts) -> list[str]:
 def _maps(facts: Facts) -> str:
     drawn = []
     for each in _sets(facts):
-        picture = figures.station_map(facts, each)
+        picture = charts.station_map(facts, each)
         if picture:
             drawn.append(_figure(f"map-{_key(each)}", picture, each))
     if not drawn:
@@ -159,10 +159,10 @@ def _maps(facts: Facts) -> str:
 
 def _station_table(facts: Facts) -> str:
     sets = _sets(facts)
-    wrong = {each: figures.exceeded(facts.compliance, each) for each in sets}
+    wrong = {each: charts.exceeded(facts.compliance, each) for each in sets}
     rows = []
     for one in facts.stations:
-        words = ["<br>".join(escape(figures.what_of(each)) for each in wrong[set_].get(one.name, ())) for set_ in sets]
+        words = ["<br>".join(escape(charts.what_of(each)) for each in wrong[set_].get(one.name, ())) for set_ in sets]
         cells = [("", each or "–") for each in words]
         rows.append(row(("n", f"{one.readings:,}"), *cells, first=_head(one.name)))
     return table([("", "Station"), ("n", "Readings"), *(("", each) for each in sets)], rows)
@@ -221,7 +221,7 @@ def _episodes(facts: Facts) -> str:
 
 def _series(facts: Facts) -> str:
     drawn = [
-        _figure(f"series-{_key(quantity)}", figures.series_plot(facts, quantity), _with_unit(facts, quantity))
+        _figure(f"series-{_key(quantity)}", charts.series_plot(facts, quantity), _with_unit(facts, quantity))
         for quantity in ordered(facts.days)
     ]
     if not drawn:
@@ -234,7 +234,7 @@ def _series(facts: Facts) -> str:
 
 def _heat_maps(facts: Facts) -> str:
     drawn = [
-        _figure(f"week-{_key(quantity)}", figures.heat_map(facts, quantity), _with_unit(facts, quantity))
+        _figure(f"week-{_key(quantity)}", charts.heat_map(facts, quantity), _with_unit(facts, quantity))
         for quantity in ordered(facts.hours)[:HEAT_MAPS]
     ]
     if not drawn:
@@ -268,12 +268,12 @@ def _delay(facts: Facts) -> str:
     caption = f"Milliseconds from accepted to released, by {_width(facts.bucket_s)} (UTC)"
     return (
         f'<p class="legend">{keys}<span><i class="block"></i>transition</span></p>'
-        f"{_figure('delay-over-time', figures.delay_plot(facts), caption)}{_transitions(facts)}"
+        f"{_figure('delay-over-time', charts.delay_plot(facts), caption)}{_transitions(facts)}"
     )
 
 
 def _transitions(facts: Facts) -> str:
-    groups = figures.transition_rows(facts.phases)
+    groups = charts.transition_rows(facts.phases)
     if not groups:
         epoch = f"epoch {facts.epochs[0]}" if facts.epochs else "one epoch"
         return f'<p id="transitions">No transition: everything was released in {epoch}.</p>'

@@ -44,11 +44,11 @@ class Times(msgspec.Struct, frozen=True):
 
     def words(self, columns: ReadingColumns) -> list[str]:
         """Return warnings for the user about unusable time attributes."""
-        instead = "the time of publishing counts instead"
+        instead = "the publish time is used instead"
         whole = f"of {self.publications:,} publications"
         said = []
         if self.unread:
-            said.append(f"{self.unread:,} {whole} have a `{columns.time}` that is no time; {instead}")
+            said.append(f"{self.unread:,} {whole} have a `{columns.time}` that is not a valid time; {instead}")
         if self.ahead:
             late = f"more than {columns.ahead_s:,} s after they were accepted"
             said.append(f"{self.ahead:,} {whole} have a `{columns.time}` {late}; {instead}")

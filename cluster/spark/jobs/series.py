@@ -23,7 +23,7 @@ DAYS = Table("series_days", ("station", "quantity", "day"), month_of="day")
 
 def hourly(found: DataFrame, interval_s: float) -> DataFrame:
     """Return station, quantity, start (UTC), mean, max, p95, readings, coverage of each hour with a reading."""
-    hours = found.groupBy("station", "quantity", F.window("moment", "1 hour").alias("hour")).agg(*_figures())
+    hours = found.groupBy("station", "quantity", F.window("moment", "1 hour").alias("hour")).agg(*_aggregates())
     return hours.select(
         "station", "quantity", F.col("hour.start").alias("start"), *_measures(), _coverage(F.lit(HOUR_S), interval_s)
     )
@@ -31,7 +31,7 @@ def hourly(found: DataFrame, interval_s: float) -> DataFrame:
 
 def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFrame:
     """Return station, quantity, day (local), mean, max, p95, readings, coverage of each day with a reading."""
-    days = found.groupBy("station", "quantity", F.window("local", "1 day").alias("span")).agg(*_figures())
+    days = found.groupBy("station", "quantity", F.window("local", "1 day").alias("span")).agg(*_aggregates())
     day = F.to_date(F.col("span.start")).alias("day")
     length_s = F.lit(HOUR_S) * hours_of(F.to_date(F.col("span.start")), timezone)
     return days.select("station", "quantity", day, *_measures(), _coverage(length_s, interval_s))
@@ -55,7 +55,7 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     ]
 
 
-def _figures() -> list[Column]:
+def _aggregates() -> list[Column]:
     return [
         F.avg("value").alias("mean"),
         F.max("value").alias("max"),

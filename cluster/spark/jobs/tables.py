@@ -66,7 +66,7 @@ def write(result: FinishedTable, folder: Path) -> Path:
     """Compute a table, replace its previous version, and return its folder. Raises SparkError if a stream owns it."""
     table = result.table
     if checkpoint(folder, table).exists():
-        raise SparkError(f"{folder / table.name}: a stream keeps this table; give another folder")
+        raise SparkError(f"{folder / table.name}: a stream updates this table; choose another folder")
     fresh, old, place = (folder / f"{prefix}{table.name}" for prefix in ("_new-", "_old-", ""))
     for leftover in (fresh, old):
         shutil.rmtree(leftover, ignore_errors=True)
@@ -142,7 +142,7 @@ def check_stream(folder: Path, table: Table) -> None:
     """Raise SparkError if the table already exists without a stream checkpoint."""
     place = folder / table.name
     if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
-        raise SparkError(f"{place}: this table is there, and no stream keeps it; give another folder")
+        raise SparkError(f"{place}: this table exists without a stream checkpoint; choose another folder")
 
 
 def _months(table: Table, rows: pa.Table) -> list[str | None]:

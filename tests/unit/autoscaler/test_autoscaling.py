@@ -258,8 +258,8 @@ def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tm
 
     desk.signals = signals  # type: ignore[method-assign]
     desk.tick()
-    assert "model      says nothing yet: nothing was measured yet: these are" in text_of(desk.explain())
-    assert "a summary of interest leads to expect of matching (the prior)" in text_of(desk.explain())
+    assert "model      says nothing yet: nothing was measured yet: using default" in text_of(desk.explain())
+    assert "adjusted by the workload summary (the prior)" in text_of(desk.explain())
     rate = 1000.0
     desk.tick(3)
     text = text_of(desk.explain())

@@ -331,7 +331,7 @@ def test_speedups_are_measured_where_they_can_be_and_named_where_not() -> None:
             speedups.observe(seen, model)
     for _ in range(50):
         speedups.observe(observed(TRUTH, sizes(2, 2), Load(1000, 200_000, 1), source, 0.05), model)
-    by_size = {(one.sizes[MATCHER], one.sizes[EXIT_POINT]): one for one in speedups.figures(model)}
+    by_size = {(one.sizes[MATCHER], one.sizes[EXIT_POINT]): one for one in speedups.results(model)}
     assert set(by_size) == {(1, 1), (2, 1), (4, 1), (2, 2)}
     assert by_size[1, 1].speedup == pytest.approx(1.0)
     assert by_size[1, 1].karp_flatt is None
@@ -348,14 +348,14 @@ def test_a_single_matcher_is_the_base_only_with_about_as_many_subscriptions(subs
     model, speedups = exact(TRUTH), Speedups()
     speedups.observe(observed(TRUTH, sizes(1), Load(1000, 200_000)), model)
     speedups.observe(observed(TRUTH, sizes(2) | Grid(1, 2).sizes, Load(1000, subscriptions)), model)
-    assert [one.base for one in speedups.figures(model)] == ["measured", base]
+    assert [one.base for one in speedups.results(model)] == ["measured", base]
 
 
 def test_a_size_has_the_mean_load_and_the_mean_capacity_of_its_observations() -> None:
     model, speedups = exact(TRUTH), Speedups()
     for load in (Load(500, 100_000), Load(1500, 300_000)):
         speedups.observe(observed(TRUTH, sizes(1), load), model)
-    (one,) = speedups.figures(model)
+    (one,) = speedups.results(model)
     assert (one.observations, one.subscriptions) == (2, 200_000)
     assert one.capacity == pytest.approx(1000 / ((500 * 220e-6 + 1500 * 620e-6) / 2))
 
@@ -364,7 +364,7 @@ def test_grids_of_as_many_processes_are_measured_apart() -> None:
     model, speedups = exact(TRUTH), Speedups()
     for grid in (Grid(1, 1), Grid(1, 4), Grid(4, 1)):
         speedups.observe(observed(TRUTH, sizes(1) | grid.sizes, Load(1000, 200_000)), model)
-    assert [one.speedup for one in speedups.figures(model)] == pytest.approx([1, 4, 420 / 120])
+    assert [one.speedup for one in speedups.results(model)] == pytest.approx([1, 4, 420 / 120])
 
 
 def signals(**changes: object) -> Signals:
@@ -498,7 +498,7 @@ def test_the_deciders_view_of_a_fitted_layer() -> None:
     assert "the largest grid that is allowed, 1 x 16" in hopeless.reason
     assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(3)) is True
     assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(2, 2)) is False
-    assert [one.sizes[MATCHER] for one in model.figures()] == [1, 2]
+    assert [one.sizes[MATCHER] for one in model.results()] == [1, 2]
     assert model.confidence(MATCHER, 1000, 200_000, sizes(2)).sizes == 2
 
 
@@ -526,8 +526,8 @@ def test_what_the_deciders_view_rests_on_is_said() -> None:
     )
     load, told = Load(1000, 100_000, 2), FittedCapacity(interest)
     assert told.rests_on(MATCHER, 1000, 100_000, sizes(2)) == (
-        "nothing was measured yet: these are the figures of another machine, "
-        "with what a summary of interest leads to expect of matching (the prior)"
+        "nothing was measured yet: using default costs from another machine, "
+        "adjusted by the workload summary (the prior)"
     )
     assert "interest" not in FittedCapacity().rests_on(MATCHER, 1000, 100_000, sizes(2))
     told.observe(0, reported(sizes(2), load))

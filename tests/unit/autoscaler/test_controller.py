@@ -82,7 +82,7 @@ def test_a_request_of_which_nothing_is_heard_is_given_up() -> None:
     assert one.tick(0, BUSY)
     assert one.tick(600, msgspec.structs.replace(BUSY, interval_s=600.0)) == []
     assert one.tick(601, BUSY) == []
-    assert one.entries(2)[0].reason == "its end was not reported within 600 s"
+    assert one.entries(2)[0].reason == "its completion was not reported within 600 s"
     assert one.tick(700, msgspec.structs.replace(BUSY, interval_s=99.0)) == [
         ResizeRequest({"matcher": 4}, grid=Grid(1, 4))
     ]

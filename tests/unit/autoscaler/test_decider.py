@@ -228,7 +228,7 @@ def test_a_forecast_raises_connection_points_only_for_those_who_will_connect() -
     assert targets(decider(made, forecast=Foreseeing(300.0)), (0, of(0.6, 0.6))) == {"connection_point": 3}
     decision = decider(made, forecast=Foreseeing(300.0)).decide(0, of(0.6, 0.1))
     assert decision.targets == {}
-    assert "who connects finds room" in only(decision, "connection_point").stages[1].reason
+    assert "new ones find capacity" in only(decision, "connection_point").stages[1].reason
 
 
 def test_one_more_connection_point_is_no_matter_of_tolerance() -> None:
@@ -246,7 +246,7 @@ def test_a_size_that_is_held_for_peaks_that_recur_is_said_to_be() -> None:
         sizes.append(size)
     assert sizes[:21] == [2, *[1] * 19, 2]
     assert set(sizes[20:]) == {2}, "held from then on"
-    text = "stabilisation: window 0 s up, 31.5 s down, as peaks recur: what was given up was needed again 21 s later"
+    text = "stabilisation: window 0 s up, 31.5 s down, as peaks recur: released slices were needed again 21 s later"
     assert only(decision).why_not_less == text
     assert stages(decision)["stabilisation"] == (2, "stabilisation")
 

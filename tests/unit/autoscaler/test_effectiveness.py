@@ -34,7 +34,7 @@ def test_growth_that_brought_nothing_is_blocked() -> None:
     assert made.decide(0, at(2, 0.9)).targets == {"matcher": 4}
     early = made.decide(1, at(4, 0.9))  # as busy as before, at the same rate
     assert early.targets == {}
-    assert only(early).why_not_more == "effectiveness: what 2 -> 4 has gained is not known yet"
+    assert only(early).why_not_more == "effectiveness: what 2 -> 4 has gained is not measured yet"
     decision = made.decide(2, at(4, 0.9))
     assert decision.targets == {}
     assert decision.notes == (
@@ -149,7 +149,9 @@ def test_a_row_ends_where_the_load_is_another(rate: float, said: str) -> None:
     world.rate = rate
     world.run(60)  # 210 s; without the change it would be blocked until 304
     assert [at for at, _ in world.growths] == [0, 102, 204]
-    expected = f"matcher: 2 ineffective growths are forgotten, as {said} publications/s come, and 100 came then"
+    expected = (
+        f"matcher: 2 ineffective scale-outs no longer count, because {said} publications/s come, and 100 came then"
+    )
     assert world.notes[2] == expected
     assert world.times == 1
 
@@ -238,7 +240,7 @@ def test_a_row_ends_when_a_layer_becomes_overloaded() -> None:
     full = msgspec.structs.replace(overloaded(3, 100.0, 5000), publications_per_s=100.0)
     found = [world.made.decide(float(at), full) for at in range(150, 210)]
     assert next(decision.at_s for decision in found if decision.targets) == 204
-    assert any("it is overloaded and was not" in note for decision in found for note in decision.notes)
+    assert any("it has become overloaded" in note for decision in found for note in decision.notes)
 
 
 def test_a_row_outlives_the_coordinators_process() -> None:

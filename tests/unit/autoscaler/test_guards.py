@@ -104,7 +104,7 @@ def test_of_the_free_cores_only_those_are_taken_that_other_layers_grow_by(
     history.add(0.0, seen_)
     against = free_cores(Guards(), 4.0, Scene(history, {}, Unknowing(), seen_.sizes, decided))
     assert against is not None
-    assert against.room == room
+    assert against.headroom == room
 
 
 def overloaded(size: int, done: float) -> Signals:

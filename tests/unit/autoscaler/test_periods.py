@@ -44,7 +44,7 @@ def test_times_are_of_the_zone() -> None:
     ("text", "message"),
     [
         ("Sat 2:00-04:00", "is not of the form `Sat 02:00-04:00`"),
-        ("Sab 02:00-04:00", "'Sab' is no day; allowed are Mon, Tue"),
+        ("Sab 02:00-04:00", "'Sab' is not a weekday; allowed are Mon, Tue"),
         ("02:60-04:00", "times go from 00:00 to 24:00"),
         ("24:00-04:00", "times go from 00:00 to 24:00"),
         ("23:00-24:01", "times go from 00:00 to 24:00"),

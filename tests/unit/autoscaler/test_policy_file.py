@@ -157,7 +157,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "{type: slo, name: late}",
             15,
             "layers.matcher.triggers[1].name",
-            "late is no objective of slo; allowed are delay",
+            "late is not an objective in slo; allowed are delay",
         ),
         ("factor: 10", "factor: 101", 8, "slo[0].burn_rate.fast.factor", "can never be reached: with a budget of 0.01"),
         ("window_s: 1m", "window_s: 20m", 8, "slo[0].burn_rate.fast.window_s", "not below that of slow (900 s)"),
@@ -176,7 +176,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "look_back_period_s",
             "below metrics_interval_s (1 s)",
         ),
-        ("look_back_period_s: 30s", "timezone: Mars/Olympus", 4, "timezone", "'Mars/Olympus' is no time zone"),
+        ("look_back_period_s: 30s", "timezone: Mars/Olympus", 4, "timezone", "'Mars/Olympus' is not an IANA time zone"),
         (
             "look_back_period_s: 30s",
             "guards: {excluded_periods: ['Sat 02:00-04:00', 'Samstag']}",

@@ -163,17 +163,17 @@ def test_what_is_no_recording_is_named(tmp_path: Path) -> None:
         return str(caught.value)
 
     table = table_of(rows_of(1.0, some(random.Random(3))))
-    assert "no recording of signals" in refused(table.replace_schema_metadata({}))
+    assert "not a recording of signals" in refused(table.replace_schema_metadata({}))
     metadata = dict(SCHEMA.metadata)
     assert "format 9 was" in refused(table.replace_schema_metadata({**metadata, b"kittiwake.recording": b"9"}))
     other = {**metadata, b"kittiwake.delay_bounds_ms": b"[1, 2]"}
-    assert "histograms of other bounds" in refused(table.replace_schema_metadata(other))
+    assert "histogram bounds" in refused(table.replace_schema_metadata(other))
     assert "no column useful_share" in refused(table.drop_columns(["useful_share"]))
     place = table.schema.get_field_index("slot")
-    assert "slot is string, expected is int32" in refused(
+    assert "slot is string, expected int32" in refused(
         table.set_column(place, "slot", table["slot"].cast(pa.string())).replace_schema_metadata(metadata)
     )
-    assert "the rows are not in the order of time" in refused(
+    assert "the rows are not in time order" in refused(
         pa.concat_tables([table, table_of(rows_of(0.5, some(random.Random(4))))])
     )
     assert "the cluster's row does not come first" in refused(table.slice(1))
@@ -224,7 +224,7 @@ def test_whatever_value_is_missing_a_recording_is_read_or_refused_by_name(tmp_pa
 def test_match_times_are_whole(tmp_path: Path, column: str) -> None:
     rows = list(rows_of(1.0, some(random.Random(3))))
     place = next(place for place, row in enumerate(rows) if row.get("match_count") is not None)
-    assert "has not all of its match times" in read_with(tmp_path / "holes.parquet", place, column, None)
+    assert "has incomplete match times" in read_with(tmp_path / "holes.parquet", place, column, None)
 
 
 @pytest.mark.parametrize("layer", LAYERS)

@@ -179,7 +179,7 @@ def test_a_steep_rise_is_sized_by_what_is_seen_of_late() -> None:
     """Its mean would have it grow a little now, and again after each transition."""
     found = proposal(UTILIZATION, *risen(1000.0, 1000.0))
     assert found.wanted == pytest.approx(2 * (0.25 * 4) / 0.6)
-    assert found.reason == "busiest matcher 100%, target 60%; 1,000 publications/s of late, 4 times the mean"
+    assert found.reason == "busiest matcher 100%, target 60%; 1,000 publications/s recently, 4 times the mean"
     assert proposal(UTILIZATION, *risen(1000.0, 1000.0, busy=0.85)).wanted == pytest.approx(2 * 0.85 / 0.6)
     known = proposal(UTILIZATION, *risen(1000.0, 1000.0, held={"matcher": 1}), capacity=Knowing(*range(200, 4000, 200)))
     assert known.wanted == 9, "1,000 publications a second at 60 %, and not the mean of 250"
@@ -197,7 +197,10 @@ def test_an_objective_that_burns_waits_a_moment_while_it_shows_how_far_the_load_
     """One more slice is a transition of its own, during which what is needed cannot be started."""
     slo = {"type": "slo", "name": "delay"}
     first = proposal(slo, *risen(1000.0, waiting=100), level=BURNING)
-    assert (first.wanted, first.reason.rpartition("; ")[2]) == (2, "the load rises, how far will show in a moment")
+    assert (first.wanted, first.reason.rpartition("; ")[2]) == (
+        2,
+        "the load is rising, so waiting for the next interval",
+    )
     assert proposal(slo, *risen(1000.0, 1000.0, waiting=100), level=BURNING).wanted == 3
     assert proposal(slo, *risen(120.0, waiting=100), level=BURNING).wanted == 3
 
@@ -212,10 +215,10 @@ def test_connection_points_grow_by_one_and_only_when_who_connects_finds_none_wit
     """Who is connected stays: more of them take nothing off the busiest."""
     whole = proposal(UTILIZATION, doors(1.0, 1.0, 0.85), of="connection_point")
     assert whole.wanted == 4, "not 5, as for a layer whose work is shared anew"
-    assert whole.reason.endswith("; who is connected stays, so one more, for those who connect from now on")
+    assert whole.reason.endswith("; existing clients do not move, so one more is added for new clients")
     held = proposal(UTILIZATION, doors(1.0, 1.0, 0.05), of="connection_point")
     assert held.wanted == 3
-    assert held.reason.endswith("; who is connected stays, and who connects finds room: the least busy one is at 5%")
+    assert held.reason.endswith("; clients do not move, and new ones find capacity: the least busy one is at 5%")
     assert proposal(UTILIZATION, doors(1.0, None, 0.05), of="connection_point").wanted == 3
     assert proposal(UTILIZATION, doors(1.0), of="connection_point").wanted == pytest.approx(1 / 0.6)
     assert proposal(UTILIZATION, doors(0.1, 0.05), of="connection_point").wanted < 1, "shrinking is as for any layer"

@@ -36,7 +36,7 @@ def test_each_is_known_until_it_is_taken_or_somebodys_again() -> None:
     made.add(key_group(SOME[1]), [SOME[1]])
     assert len(made) == len(SOME) - 1, "it was known"
     assert sorted([*take(made, 10), *take(made, 1000)]) == SOME[1:]
-    assert (len(made), made.take(1), made.in_the_way) == (0, {}, False)
+    assert (len(made), made.take(1), made.urgent) == (0, {}, False)
     assert not any(made.of(group) for group in GROUPS)
     made.discard(key_group(SOME[5]), SOME[5])
 
@@ -44,21 +44,21 @@ def test_each_is_known_until_it_is_taken_or_somebodys_again() -> None:
 def test_those_in_the_way_come_first() -> None:
     made = leftovers()
     first = {key_group(one) for one in SOME[30:33]}
-    made.look_out([*first, 4095, 0])
-    assert made.in_the_way
-    in_the_way = [one for one in SOME if key_group(one) in first]
-    made.discard(key_group(in_the_way[0]), in_the_way[0])
-    assert sorted(take(made, len(in_the_way) - 1)) == in_the_way[1:]
-    assert not made.in_the_way
-    made.look_out(GROUPS)
-    assert made.in_the_way
-    made.look_out([])
-    assert not made.in_the_way
-    assert len(made) == len(SOME) - len(in_the_way)
+    made.prioritise([*first, 4095, 0])
+    assert made.urgent
+    urgent = [one for one in SOME if key_group(one) in first]
+    made.discard(key_group(urgent[0]), urgent[0])
+    assert sorted(take(made, len(urgent) - 1)) == urgent[1:]
+    assert not made.urgent
+    made.prioritise(GROUPS)
+    assert made.urgent
+    made.prioritise([])
+    assert not made.urgent
+    assert len(made) == len(SOME) - len(urgent)
 
 
 def test_a_group_without_any_is_not_in_the_way() -> None:
     made = leftovers()
     made.add(4000, [])
-    made.look_out({4000} - GROUPS)
-    assert not made.in_the_way
+    made.prioritise({4000} - GROUPS)
+    assert not made.urgent

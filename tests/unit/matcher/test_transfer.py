@@ -195,7 +195,7 @@ def leave_over(side: Side, *subscriptions: int) -> None:
     """These are nobody's, and in the way."""
     for one in subscriptions:
         side.leftovers.add(key_group(one), [one])
-    side.leftovers.look_out({key_group(one) for one in subscriptions})
+    side.leftovers.prioritise({key_group(one) for one in subscriptions})
 
 
 def test_what_is_not_in_force_any_more_is_not_copied_and_holds_the_end_up_while_it_is_in_the_way() -> None:
@@ -215,7 +215,7 @@ def test_what_is_not_in_force_any_more_is_not_copied_and_holds_the_end_up_while_
     for _, message in [*sent, end]:
         (target.transfer.ended if isinstance(message, GroupsEnd) else target.transfer.arrived)(0, message)
     assert target.all_steps() == [], "in the next view it may be its own"
-    target.leftovers.look_out([])
+    target.leftovers.prioritise([])
     assert [type(message) for _, message in target.all_steps()] == [Ready]
 
 
@@ -230,7 +230,7 @@ def test_a_step_is_shorter_by_what_else_was_done_in_it() -> None:
 
 
 def test_a_source_is_told_of_what_is_taken_many_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "TELL_ENTRIES", 10)
+    monkeypatch.setattr(module, "ACK_ENTRIES", 10)
     target = Side(1)
     for count, told in ((9, []), (3, [12]), (9, []), (1, [10])):
         target.transfer.arrived(0, GroupCopy(2, [change(1, subscription) for subscription in MOVES[:count]]))
@@ -257,7 +257,7 @@ def test_no_more_than_the_window_is_on_its_way(monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.parametrize("size", [4, 5000])
 def test_a_step_has_a_bound_in_entries_sent_and_taken(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "TELL_ENTRIES", 1)
+    monkeypatch.setattr(module, "ACK_ENTRIES", 1)
     form = bytes(size)
     source, target = Side(0), Side(1)
     source.put(*MOVES[:3000], form=form)
@@ -341,7 +341,7 @@ def test_what_came_and_is_not_what_was_sent_fails(damage: str) -> None:
     ((peer, failed),) = [one for one in target.all_steps() if one[0] == COORDINATOR_PEER]
     assert isinstance(failed, Failed)
     assert failed.epoch == 2
-    assert "what came from matcher 0 is not what it says to have sent" in failed.reason
+    assert "received from matcher 0 do not match its checksums" in failed.reason
     assert target.all_steps() == []
 
 

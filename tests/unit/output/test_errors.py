@@ -131,7 +131,9 @@ def test_manifests_that_are_never_there_are_told() -> None:
     before = log.slots()
     vanish(disk, "/manifest-")
     for look in (lambda: read_newest(disk, 1), log.refresh):
-        with pytest.raises(OutputError, match=r"slot-00001: manifests vanish as fast as they are listed") as caught:
+        with pytest.raises(
+            OutputError, match=r"slot-00001: manifests keep being replaced while they are read"
+        ) as caught:
             look()
         assert caught.value.file == FOLDER
     assert log.slots() == before
@@ -141,7 +143,7 @@ def test_a_manifest_of_another_slot_is_not_taken_for_its_own() -> None:
     disk, written = sealed(1, seals=2)
     path = path_of(disk, "manifest")
     wrong = path.replace("slot-00001", "slot-00002")
-    with pytest.raises(OutputError, match=f"{wrong}: is of slot 1") as caught:
+    with pytest.raises(OutputError, match=f"{wrong}: belongs to slot 1") as caught:
         log_on(copied(disk, path, wrong))
     assert (caught.value.expected, caught.value.found) == (2, 1)
     assert len(rows_of(disk)) == len(written)
@@ -197,7 +199,7 @@ def test_rows_that_move_while_they_are_looked_for_are_found_or_told() -> None:
     assert log.read(segment).equals(table)
     disk.read = read  # type: ignore[method-assign]
     vanish(disk, "date=")
-    with pytest.raises(OutputError, match="its rows move as fast as they are looked for") as caught:
+    with pytest.raises(OutputError, match="keeps being compacted while it is read") as caught:
         log.read(segment)
     assert caught.value.file == segment.path
 
@@ -210,7 +212,7 @@ def test_rows_of_a_log_that_another_has_taken_the_place_of_are_told() -> None:
     days_later = START_US + 9 * DAY_US
     write_rows(other, 1, [row(number)._replace(time_accepted_us=days_later) for number in range(segment.last + 100)])
     log.disk = other
-    with pytest.raises(OutputError, match="is listed no more, and nothing that is listed has its rows") as caught:
+    with pytest.raises(OutputError, match="is no longer in the manifest, and no other segment has its rows") as caught:
         log.read(segment)
     assert caught.value.file == segment.path
     assert not isinstance(caught.value, OffsetsGoneError), "retention has had none of it"
@@ -263,12 +265,12 @@ def test_a_write_ahead_file_under_a_wrong_name_is_told_with_it() -> None:
     disk, _ = unsealed()
     path = path_of(disk, "wal")
     wrong = path.replace("slot-00001", "slot-00002")
-    with pytest.raises(OutputError, match=f"{wrong}: is of slot 1") as caught:
+    with pytest.raises(OutputError, match=f"{wrong}: belongs to slot 1") as caught:
         read_wal(copied(disk, path, wrong), 2, 0)
     assert (caught.value.expected, caught.value.found) == (2, 1)
     twin = disk.copy()
     twin.files[path].data += encode_record(Names([], []))
-    with pytest.raises(OutputError, match=f"{path}: holds Names, which is of another file"):
+    with pytest.raises(OutputError, match=f"{path}: holds Names, which belongs in another kind of file"):
         read_wal(twin, 1, 0)
 
 
@@ -278,7 +280,7 @@ def test_files_of_names_that_are_begun_anew_are_looked_for_again() -> None:
     (first, named) = read_records(disk, 1, "names")
     assert (first, named) == (Names([], []), Names([(CLIENT, "lab")], []))
     vanish(disk, "/marks-")
-    with pytest.raises(OutputError, match=r"slot-00001: files of marks vanish as fast as they are listed"):
+    with pytest.raises(OutputError, match=r"slot-00001: files of marks keep being replaced while they are read"):
         read_records(disk, 1, "marks")
 
 

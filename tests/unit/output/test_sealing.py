@@ -80,7 +80,7 @@ def test_it_breathes_by_what_rows_cost(rows: int, numbers: int, monkeypatch: pyt
     found = table_of_rows(0, records, NAMES, lambda: work.append(0))
     assert len(found) == rows == sum(count for count, _ in pieces)
     one = sealing.ROW_US + numbers // sealing.SUBSCRIPTIONS_PER_US
-    assert max(work) < sealing.BREATH_US + one
+    assert max(work) < sealing.YIELD_US + one
     assert max(count for count, _ in pieces) <= sealing.PIECE_ROWS
     assert max(named for _, named in pieces) < sealing.PIECE_SUBSCRIPTIONS + numbers
     assert len(pieces) > 1

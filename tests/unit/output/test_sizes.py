@@ -207,7 +207,7 @@ def test_a_large_write_ahead_file_is_sealed_in_portions(dies_after: int, monkeyp
     lost = whole.rows[4]
     data = disk.files[whole.path].data
     data[scan(bytes(data), each_synced=True).whole[5].begin + 20] ^= 1  # the first record is no row
-    monkeypatch.setattr("cluster.output.slot_writer.PORTION_BYTES", 300)
+    monkeypatch.setattr("cluster.output.slot_writer.CHUNK_BYTES", 300)
     commits = 0
     commit = SlotLog.commit
 
@@ -276,8 +276,8 @@ def test_a_segment_that_cannot_be_read_is_left_alone_and_told(tmp_path: Path) ->
     done = compact(disk, disk, 1 << 20, 4 << 20, 0.0)[1]
     assert done.failed
     assert "0 rows sealed, 7 segments are 5" in done.text
-    assert f"{segments[3].path} is left as it is: its checksum is" in done.text
-    assert f"{segments[5].path} is left as it is: No such file" in done.text
+    assert f"{segments[3].path} was not merged: its checksum is" in done.text
+    assert f"{segments[5].path} was not merged: No such file" in done.text
     left = log_on(disk).segments()
     assert [one.rows for one in left] == [30, 10, 10, 10, 10]
     assert {segments[3].path, segments[5].path} < {one.path for one in left}

@@ -29,7 +29,7 @@ from actors.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
 from cluster.readings.limits import Limits, load_limits
-from cluster.spark.jobs import exceedances, figures, interest, page, running, svg, tables
+from cluster.spark.jobs import charts, exceedances, interest, page, running, svg, tables
 from cluster.spark.jobs.delay import EpochSeen, ViewChanges, phases, transitions
 from cluster.spark.jobs.facts import Day, Facts
 from cluster.spark.jobs.options import JobOptions, folder_of
@@ -115,7 +115,7 @@ def test_a_job_without_limits_that_it_can_judge_says_so() -> None:
             job(log, JobOptions(limits=Limits(limits=())))
     daily = Limits(limits=tuple(one for one in load_limits().limits if one.averaging != "hour"))
     assert daily.limits
-    with pytest.raises(ConfigError, match="limits: none is hourly, and a stream keeps those alone"):
+    with pytest.raises(ConfigError, match="limits: none is hourly, and streaming supports only hourly limits"):
         exceedances.follow(log, JobOptions(limits=daily))
 
 
@@ -135,7 +135,7 @@ def test_results_do_not_go_where_a_file_is(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        (JobOptions(window_s=90, slide_s=60), "window: 90 s is no whole number of slides of 60 s"),
+        (JobOptions(window_s=90, slide_s=60), "window: 90 s is not a multiple of the slide of 60 s"),
         (JobOptions(columns=ReadingColumns(timezone="Europe/Atlantis")), "timezone: 'Europe/Atlantis'"),
         (JobOptions(columns=ReadingColumns(timezone="Europe/Madrid"), watermark_s=60), "watermark: 60 s"),
     ],
@@ -159,7 +159,7 @@ def test_durations(text: str, seconds: int) -> None:
         (["series", "--format", "parquet", "--filter", "no2 > 1"], "--filter needs"),
         (["series", "--filter", "no2 >"], "position"),
         (["exceedances", "--limits", "/nowhere.yaml"], "No such file"),
-        (["topk", "--window", "90s", "--slide", "60s"], "no whole number of slides"),
+        (["topk", "--window", "90s", "--slide", "60s"], "not a multiple of the slide"),
     ],
 )
 def test_the_command_line_is_checked_before_spark_starts(tmp_path: Path, arguments: list[str], said: str) -> None:
@@ -295,9 +295,9 @@ def counted(*rows: tuple[str, str, int, int]) -> pa.Table:
 
 
 def total(everything: int, matched: int, first: int, last: int) -> list[tuple[str, str, int, int]]:
-    figures = {"all": everything, "matched": matched, "notifications": matched, "bytes": 10 * everything}
-    figures |= {"first_us": first, "last_us": last}
-    return [("total", name, 0, value) for name, value in figures.items()]
+    charts = {"all": everything, "matched": matched, "notifications": matched, "bytes": 10 * everything}
+    charts |= {"first_us": first, "last_us": last}
+    return [("total", name, 0, value) for name, value in charts.items()]
 
 
 def test_a_batch_that_comes_again_counts_once() -> None:
@@ -360,7 +360,7 @@ def test_upsert_replaces_adds_and_takes_out(tmp_path: Path) -> None:
 def test_a_stream_does_not_begin_on_a_finished_table(tmp_path: Path) -> None:
     tables.check_stream(tmp_path, KEPT)
     tables.upsert(tmp_path, KEPT, rows_of(("a", datetime(2017, 6, 1, tzinfo=UTC), 1.0)))
-    with pytest.raises(SparkError, match="no stream keeps it"):
+    with pytest.raises(SparkError, match="without a stream checkpoint"):
         tables.check_stream(tmp_path, KEPT)
     tables.checkpoint(tmp_path, KEPT).mkdir(parents=True)
     tables.check_stream(tmp_path, KEPT)
@@ -369,7 +369,7 @@ def test_a_stream_does_not_begin_on_a_finished_table(tmp_path: Path) -> None:
 def test_a_finished_table_is_not_written_where_a_stream_keeps_it(tmp_path: Path) -> None:
     tables.checkpoint(tmp_path, KEPT).mkdir(parents=True)
     frame: Any = None  # it is not computed
-    with pytest.raises(SparkError, match="kept: a stream keeps this table; give another folder"):
+    with pytest.raises(SparkError, match="kept: a stream updates this table; choose another folder"):
         tables.write(tables.FinishedTable(KEPT, frame), tmp_path)
     assert tables.checkpoint(tmp_path, KEPT).is_dir()
 
@@ -481,7 +481,7 @@ def test_scales() -> None:
 def test_each_label_of_a_series_is_whole(length: int) -> None:
     """Also the last date, which lies at the right edge."""
     days = [Day(date(2026, 12, 31) - timedelta(back), 40.0, 20.0, 1_400.0) for back in reversed(range(length))]
-    drawn = figures.series_plot(msgspec.structs.replace(NOTHING, days={"no2": days}), "no2")
+    drawn = charts.series_plot(msgspec.structs.replace(NOTHING, days={"no2": days}), "no2")
     width = float(re.search(r'viewBox="0 0 (\S+) ', drawn)[1])  # type: ignore[index]
     labels = re.findall(r'<text x="([^"]+)"[^>]*text-anchor="middle">([^<]+)</text>', drawn)
     assert labels
@@ -515,7 +515,7 @@ BLINDNESSES = {
 def test_the_grades_of_stations_can_be_told_apart(kind: str) -> None:
     style = page.STYLE.read_text(encoding="utf-8")
     seen = []
-    for _, name, _ in figures.GRADES:
+    for _, name, _ in charts.GRADES:
         (colour,) = re.findall(rf"--{name}: (#\w+);", style)  # one for light and dark screens
         seen.append(lab(colour, BLINDNESSES[kind]))
     assert min(math.dist(one, other) for one, other in combinations(seen, 2)) > 25

@@ -42,7 +42,7 @@ from cluster.output.slot_log import SlotLog
 from cluster.output.slot_writer import SlotWriter
 from cluster.spark import pruning
 from cluster.spark.columns import spark_schema
-from cluster.spark.portions import Portion
+from cluster.spark.partitions import SegmentPartition
 from cluster.spark.source import MatchedOutput, StreamReader
 from tests.properties.output_process import matched
 from tests.spark.rows import DAY_US, NOON_US, append, compact, expire, readings
@@ -64,8 +64,8 @@ def source(path: Path, **options: str) -> MatchedOutput:
     return MatchedOutput({"path": str(path), **options})
 
 
-def rows_of(reader: Any, portions: Any) -> list[dict[str, Any]]:
-    batches = [batch for portion in portions for batch in reader.read(portion)]
+def rows_of(reader: Any, partitions: Any) -> list[dict[str, Any]]:
+    batches = [batch for partition in partitions for batch in reader.read(partition)]
     return [row for batch in batches for row in batch.to_pylist()]
 
 
@@ -153,8 +153,8 @@ def test_filters_of_spark_leave_out_segments(log: Path) -> None:
     for filters, segments in cases:
         reader = made.reader(made.schema())
         assert list(reader.pushFilters(filters)) == []
-        portions: Any = reader.partitions()
-        assert sum(len(portion.pieces) for portion in portions) == segments, filters
+        partitions: Any = reader.partitions()
+        assert sum(len(partition.pieces) for partition in partitions) == segments, filters
 
 
 COLUMNS: dict[str, Callable[[random.Random], Any]] = {
@@ -239,19 +239,19 @@ def planned(log: Path, **options: str) -> tuple[DataSourceReader, Any]:
 
 
 def test_compaction_after_planning_neither_loses_nor_doubles(log: Path) -> None:
-    reader, portions = planned(log)
+    reader, partitions = planned(log)
     compact(log, 0)
     compact(log, 1)
-    assert names(rows_of(reader, portions)) == EVERY
+    assert names(rows_of(reader, partitions)) == EVERY
     assert names(read(log)) == EVERY
 
 
 def test_rows_that_retention_took_after_planning(log: Path) -> None:
-    reader, portions = planned(log)
+    reader, partitions = planned(log)
     lenient, portions_too = planned(log, failOnDataLoss="false")
     expire(log, 1, 30)
     with pytest.raises(SparkError, match=r"slot 1: offset 0 is gone.* before 30; option failOnDataLoss=false"):
-        rows_of(reader, portions)
+        rows_of(reader, partitions)
     assert names(rows_of(lenient, portions_too)) == [name for name in EVERY if name[0] == 0 or name[1] >= 30]
     assert names(read(log)) == [name for name in EVERY if name[0] == 0 or name[1] >= 30]
 
@@ -298,10 +298,10 @@ def test_a_stream_reads_each_row_once(log: Path) -> None:
         end = reader.latestOffset(start, limit)
         if end == start:
             break
-        portions = reader.partitions(start, end)
+        partitions = reader.partitions(start, end)
         if batches % 3 == 1:
             compact(log, batches % 2)
-        rows = rows_of(reader, portions)
+        rows = rows_of(reader, partitions)
         assert len(rows) <= 37
         assert names(rows_of(stream(log), stream(log).partitions(start, end))) == names(rows), "a batch repeats itself"
         found += rows
@@ -355,7 +355,7 @@ def test_a_stream_whose_rows_are_gone(log: Path) -> None:
 def test_rows_that_were_lost_to_damage_are_named(log: Path) -> None:
     held = SlotLog(LocalDisk(log), 1, Claim("run", 1))
     held.commit(Change(why="seal", first=0, next=85, lost=[Lost(80, 84, "damaged-wal-1")]))
-    words = "slot 1: offsets 80 to 84 were lost to damage of damaged-wal-1; option failOnDataLoss=false reads what"
+    words = "slot 1: offsets 80 to 84 were lost to damage of damaged-wal-1; option failOnDataLoss=false skips the lost"
     with pytest.raises(SparkError, match=words):
         read(log)
     start, end = {"0": 0, "1": 0}, {"0": 150, "1": 85}
@@ -386,6 +386,6 @@ def test_small_segments_share_a_task(tmp_path: Path) -> None:
     for number in range(6):
         append(tmp_path, number % 2, readings(10 * number, 10))
     made = source(tmp_path)
-    portions = made.reader(made.schema()).partitions()
-    assert [len(portion.pieces) for portion in portions if isinstance(portion, Portion)] == [3, 3]
+    partitions = made.reader(made.schema()).partitions()
+    assert [len(partition.pieces) for partition in partitions if isinstance(partition, SegmentPartition)] == [3, 3]
     assert LocalDisk(tmp_path).names("date=2017-06-01")

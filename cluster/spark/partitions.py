@@ -41,7 +41,7 @@ class Piece(NamedTuple):
     stop: int | None = None
 
 
-class Portion(InputPartition):
+class SegmentPartition(InputPartition):
     """The segment ranges that one Spark task reads, in order."""
 
     def __init__(self, pieces: Sequence[Piece]) -> None:
@@ -49,24 +49,24 @@ class Portion(InputPartition):
         self.pieces = tuple(pieces)
 
 
-def portions(pieces: Sequence[Piece], cores: int) -> list[Portion]:
+def plan_partitions(pieces: Sequence[Piece], cores: int) -> list[SegmentPartition]:
     """Group segment ranges into about two input partitions per core, keeping their order and never mixing slots."""
     total = sum(piece.segment.bytes for piece in pieces)
     bytes_max = max(BYTES_MIN, min(BYTES_MAX, total // (2 * cores)))
-    found: list[Portion] = []
+    found: list[SegmentPartition] = []
     together: list[Piece] = []
     size = 0
     for piece in pieces:
         if together and (size + piece.segment.bytes > bytes_max or piece.segment.slot != together[0].segment.slot):
-            found.append(Portion(together))
+            found.append(SegmentPartition(together))
             together, size = [], 0
         together.append(piece)
         size += piece.segment.bytes
-    return [*found, Portion(together)] if together else found
+    return [*found, SegmentPartition(together)] if together else found
 
 
-def read_portion(
-    portion: Portion, schema: pa.Schema, options: Options, filters: Sequence[Filter] = ()
+def read_partition(
+    partition: SegmentPartition, schema: pa.Schema, options: Options, filters: Sequence[Filter] = ()
 ) -> Iterator[pa.RecordBatch]:
     """Yield an input partition's rows as non-empty batches with the given schema.
 
@@ -85,7 +85,7 @@ def read_portion(
     if not needed:
         needed = ["slot"]  # a query for `date` alone still needs the row count
     pushed = pruning.expression(filters)
-    for piece in portion.pieces:
+    for piece in partition.pieces:
         wanted = pushed
         if piece.first is not None and piece.stop is not None:
             inside = (pc.field("offset") >= piece.first) & (pc.field("offset") < piece.stop)
@@ -116,5 +116,5 @@ def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:
 def gone(options: Options, error: OffsetsGoneError) -> None:
     """Raise SparkError for rows deleted by retention, or only log a warning if failOnDataLoss is false."""
     if options.fail_on_data_loss:
-        raise SparkError(f"{error}; option failOnDataLoss=false reads on from there") from error
-    _log.warning("%s: %s; reading on from there", options.path, error)
+        raise SparkError(f"{error}; option failOnDataLoss=false skips the deleted rows") from error
+    _log.warning("%s: %s; skipping the deleted rows", options.path, error)

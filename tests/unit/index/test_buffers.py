@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from cluster import parse
-from cluster.index import DecodedBatch, Index, Room
+from cluster.index import DecodedBatch, Index, ReusableBuffer
 from cluster.index.memory import KEPT, Memory, address
 
 
@@ -18,25 +18,25 @@ def test_memory_is_one_place_seen_in_three_ways() -> None:
 
 
 def test_a_room_gives_the_same_memory_while_it_suits() -> None:
-    room = Room()
-    first = room.take(10)
-    assert room.take(KEPT) is first
-    larger = room.take(10 * KEPT)
+    buffer = ReusableBuffer()
+    first = buffer.take(10)
+    assert buffer.take(KEPT) is first
+    larger = buffer.take(10 * KEPT)
     assert larger.size >= 10 * KEPT
-    assert room.take(9 * KEPT) is larger
-    assert room.take(4 * KEPT) is larger
-    assert room.take(10).size == KEPT, "so much is not kept for so little"
+    assert buffer.take(9 * KEPT) is larger
+    assert buffer.take(4 * KEPT) is larger
+    assert buffer.take(10).size == KEPT, "so much is not kept for so little"
 
 
 def test_hits_in_a_room_are_those_of_their_own_memory() -> None:
     index = Index()
     for subscription in range(300):
         index.add(subscription, parse(f"a >= {subscription % 3}").normal_form, subscription % 2)
-    room = Room()
+    buffer = ReusableBuffer()
     for values in ([0], [2] * 40, [1], []):
         batch = DecodedBatch.of([{"a": value} for value in values])
         own = index.match(batch)
-        in_room = index.match(batch, room)
+        in_room = index.match(batch, buffer)
         assert in_room.tuples() == own.tuples()
         assert (len(in_room), in_room.run_count) == (own.count, len(own.runs))
         assert in_room.ids().tolist() == own.subscription.tolist()
