@@ -3,8 +3,7 @@
 async with connect("kittiwake://127.0.0.1:7400", client_id="lab") as client: ...       see cluster.client
 parse("no2 > 40").matches({"no2": 45.0})                                               see cluster.language
 
-What is exported here is imported when it is first asked for: a program that needs the filter language alone does not
-load the client, which takes longer.
+The exported names are imported lazily, so a program that only parses filters does not load the client.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ def __getattr__(name: str) -> Any:
             return value
     if not name.startswith("_"):
         try:
-            return import_module(f"cluster.{name}")  # `import cluster` alone makes cluster.client usable
+            return import_module(f"cluster.{name}")  # lets `import cluster` expose cluster.client
         except ModuleNotFoundError as error:
             if error.name != f"cluster.{name}":
                 raise

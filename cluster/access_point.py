@@ -1,35 +1,34 @@
-"""The access point: sends publications to one copy of the matchers and subscriptions to their holders.
+"""The access point, which routes publications and subscription changes to the matchers.
 
-A batch goes to every matcher of one copy. A change of a subscription goes to its holder in every copy, and is confirmed
-when all have it. Each batch carries all that the later layers need: the epoch, the matchers that must answer, and for
-each run its exit point and a sequence without gaps for (access point, epoch, exit point). So no later layer counts
-answers against a number that could change meanwhile, as the threshold of the E-SilboPS paper (section 5) does.
+A batch of publications goes to every matcher of one copy of the matcher layer. A subscription change goes to its owning
+matcher in every copy, and is confirmed when all have applied it. Each batch carries its epoch, the matchers that must
+answer, and for each run an exit point and a gapless sequence number per (access point, epoch, exit point). Later layers
+therefore never count answers against a number that can change, as the threshold in section 5 of the E-SilboPS paper
+does.
 
-Which copy: a subscription must begin at one point in each publisher's stream, or its subscriber would see gaps. The
-only access point of a cluster sends changes and batches to all copies in the same order, so it gives each batch to the
-copy that has had the fewest publications, and a single publisher uses all copies. A change from another access point
-reaches the copies at different points of this one's stream. With several access points, therefore, each client's
-publications keep to one copy (`routing.copy_of`).
+Choosing a copy: a subscription must start at a single point in each publisher's stream, or its subscriber would see
+gaps. A lone access point sends changes and batches to all copies in the same order, so it can give each batch to the
+least loaded copy. With several access points, a change from another one reaches the copies at different points of this
+one's stream, so each client's publications are pinned to one copy (`routing.copy_of`).
 
-Order: a client's messages come on one lane and leave on one lane to each matcher. A changed subscription closes the
-batch that is being gathered, so it cannot overtake publications.
+Ordering: a client's messages arrive on one lane and leave on one lane per matcher. A subscription change flushes the
+pending batch first, so it cannot overtake publications.
 
-A view change, here:
+States during a view change:
 
-    SERVING     one view
-    Prepare     the next view is known                                          -> PREPARED
-    Begin       Mark to all matchers; changes go to the holders of both views   -> MARKED
-                (a newcomer is it from Prepare on, without a Mark)
-    Commit      Switch to all matchers; publications are of the next epoch      -> SWITCHED
-    Retire      changes go to the new holders alone                             -> SERVING
-    Abort       from PREPARED or MARKED: the next view is forgotten             -> SERVING
+    SERVING     there is one view
+    Prepare     the next view is known                                               -> PREPARED
+    Begin       send Mark to all matchers; changes go to the owners in both views    -> MARKED
+                (a new access point is MARKED from Prepare on, and sends no Mark)
+    Commit      send Switch to all matchers; publications belong to the next epoch   -> SWITCHED
+    Retire      changes go only to the new owners                                    -> SERVING
+    Abort       from PREPARED or MARKED: discard the next view                       -> SERVING
 
-If access points come or go, clients may get another one. Then Commit alone changes nothing here: each connection point
-sends Switch on its lane, what follows it is of the next epoch, and the last one lets the access point send Switch to
-the matchers.
+If access points are added or removed, clients may be reassigned, and Commit alone changes nothing. Each connection
+point then sends Switch on its lane, and the access point sends Switch to the matchers after the last one.
 
-Recover: everything gathered and unanswered is dropped. What a connection point has sent before its Renew is ignored, as
-it sends that again.
+Recover discards all buffered publications and unconfirmed changes. A connection point's messages are then ignored until
+its Renew, because it retransmits them.
 """
 
 from __future__ import annotations
@@ -82,40 +81,40 @@ from cluster.wire.columns import starts, u32
 
 
 class AccessPoint:
-    """The machine of one access point."""
+    """The state machine of one access point."""
 
     def __init__(self, slot: int, incarnation: int, config: Config) -> None:
-        del incarnation  # the lanes carry it
+        del incarnation  # only the lanes need it
         self._slot = slot
         self._peer = Peer(ACCESS_POINT, slot)
         self._batch_publications = config.flow.batch_publications
         self._view: View | None = None
-        self._sequence = 1  # of the next publication
-        self._exit_sequences: defaultdict[tuple[int, int], int] = defaultdict(lambda: 1)  # by epoch and exit point
+        self._sequence = 1  # sequence number of the next publication
+        self._exit_sequences: defaultdict[tuple[int, int], int] = defaultdict(lambda: 1)  # per (epoch, exit point)
         self._gathered: list[Publications] = []
         self._gathered_count = 0
         self._gathered_view: View | None = None
         self._copy_loads: dict[int, int] = {}  # publications sent to each serving copy
-        # (connection point, change) -> matchers that have not answered
+        # (connection point, change id) -> the matchers that have not confirmed the change yet
         self._unanswered: dict[tuple[int, int], set[int]] = {}
         self._next: View | None = None
         self._marked = False
-        self._awaited: set[int] = set()  # connection points that have not switched
+        self._awaited: set[int] = set()  # connection points whose Switch has not arrived yet
         self._switched = False
         self._park = False
         self._parked_changes: list[tuple[Peer, list[SubscriptionChange]]] = []
         self._parked_publications: list[tuple[Peer, Publications]] = []
         self._leaving = False
-        self._since = 0  # the epoch of the last Recover, or of the view that it began with
-        self._void: set[int] = set()  # connection points that have not said Renew since then
-        self._linked: set[int] = set()  # connection points with a lane here
+        self._since = 0  # the epoch of the last Recover, or of the first view
+        self._void: set[int] = set()  # connection points that have not sent Renew since the last Recover
+        self._linked: set[int] = set()  # connection points whose lane is connected
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
             ("publications", "batches", "changes", "parked_publications_most", "parked_subscriptions_most"), 0
         )
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Handle one event and return the resulting instructions, in order."""
         if isinstance(event, Received):
             self._received(event.peer, event.message)
         elif isinstance(event, Drained):
@@ -128,7 +127,7 @@ class AccessPoint:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and what is held at the moment."""
+        """Return the current counter and gauge values."""
         publications, changes = self._parked()
         return self.counters | {
             "changes_unanswered": len(self._unanswered),
@@ -137,7 +136,7 @@ class AccessPoint:
         }
 
     def _received(self, peer: Peer, message: Message) -> None:
-        if isinstance(message, Publications):  # nearly all of them: a pattern takes five times as long
+        if isinstance(message, Publications):  # fast path: a match statement takes five times as long
             if peer.slot not in self._void:
                 self._publications(peer, message)
             return
@@ -154,7 +153,7 @@ class AccessPoint:
             case Applied(connection_point, changes):
                 self._applied(peer.slot, connection_point, changes)
             case Relay():
-                # A connection point without a lane here gets nothing; whoever asks it asks again.
+                # Skip disconnected connection points. The sender retries its request.
                 receivers = [slot for slot in message.receivers if slot in self._linked]
                 self._out += [Send(Peer(CONNECTION_POINT, slot), message) for slot in receivers]
             case Install(epoch):
@@ -175,12 +174,12 @@ class AccessPoint:
             case Recover():
                 self._recover(view_of(message))
             case Renew(epoch):
-                if epoch == self._since:  # the view may have changed since, if this lane is slow
+                if epoch == self._since:  # not the current epoch: the view may have changed while Renew was in flight
                     self._void.discard(peer.slot)
             case _:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
-    # Publications ------------------------------------------------------------------------------------------------
+    # Publications
 
     def _publications(self, connection_point: Peer, message: Publications) -> None:
         view = self._view_for(connection_point.slot)
@@ -197,7 +196,7 @@ class AccessPoint:
             self._send_batch()
 
     def _view_for(self, connection_point: int) -> View | None:
-        """Return the view that the connection point's traffic is of at the moment."""
+        """Return the view that applies to this connection point's messages at the moment."""
         if self._next is None:
             return self._view
         assert self._view is not None, "a second view before a first"
@@ -219,7 +218,7 @@ class AccessPoint:
         if len(view.serving) == 1:
             self._send_to_copy(view, view.serving[0], message)
         elif self._is_only_access_point():
-            # A connection point sends all that it has in one message, which must not all go to one copy.
+            # A connection point sends all its pending publications in one message, so spread them over the copies.
             for part in _split(message, self._batch_publications):
                 self._send_to_copy(view, self._least_loaded(view, len(part.lengths) // 4), part)
         else:
@@ -228,11 +227,11 @@ class AccessPoint:
                 self._send_to_copy(view, index, part)
 
     def _is_only_access_point(self) -> bool:
-        """Return whether every change of a subscription passes here, also in the view that is being prepared."""
+        """Return whether this is the only access point in both the current and the next view."""
         return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
 
     def _least_loaded(self, view: View, count: int) -> int:
-        """Return the serving copy that has had the fewest publications, and count so many more for it."""
+        """Pick the serving copy that has received the fewest publications, and add `count` to its load."""
         if tuple(self._copy_loads) != view.serving:
             self._copy_loads = dict.fromkeys(view.serving, 0)
         index = min(self._copy_loads, key=self._copy_loads.__getitem__)
@@ -259,7 +258,7 @@ class AccessPoint:
         self._out.append(Broadcast(copy.peers, batch))
 
     def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
-        """Return each run's exit point, and the sequence of its first publication there."""
+        """Assign each run an exit point and a first sequence number in that exit point's stream."""
         if len(view.exit_points) == 1:
             key = view.epoch, view.exit_points[0]
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
@@ -273,7 +272,7 @@ class AccessPoint:
             sequences.append(sequence)
         return exit_points, sequences
 
-    # Subscriptions -----------------------------------------------------------------------------------------------
+    # Subscriptions
 
     def _route(self, connection_point: Peer, changes: list[SubscriptionChange]) -> None:
         assert self._view is not None, "a subscription before a view"
@@ -294,7 +293,7 @@ class AccessPoint:
         for change in changes:
             waits = self._unanswered.get((connection_point, change))
             if waits is None:
-                continue  # of an owner that is none any more
+                continue  # a late confirmation from a former owner
             waits.discard(matcher)
             if not waits:
                 del self._unanswered[connection_point, change]
@@ -304,12 +303,12 @@ class AccessPoint:
         self._leave()
 
     def _answered_by(self, matchers: set[int]) -> None:
-        """Wait for no answer of these matchers, which own nothing any more."""
+        """Stop waiting for confirmations from these matchers, which no longer own any subscriptions."""
         for matcher in sorted(matchers):
             for connection_point, change in [key for key, waits in self._unanswered.items() if matcher in waits]:
                 self._applied(matcher, connection_point, [change])
 
-    # A view change -----------------------------------------------------------------------------------------------
+    # View changes
 
     def _matchers_of_both(self) -> tuple[Peer, ...]:
         assert self._view is not None, "a second view before a first"
@@ -319,7 +318,7 @@ class AccessPoint:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._next = view
-        # Clients come to a newcomer once it is decided, perhaps before Begin does; nobody waits for a Mark of it.
+        # A new access point can get traffic before Begin, so it starts as marked. No matcher expects its Mark.
         self._marked = self._slot not in self._view.access_points
         self._switched = self._park = False
         self._awaited = set()
@@ -337,16 +336,16 @@ class AccessPoint:
     def _commit(self, epoch: int) -> None:
         if self._next is not None and self._next.epoch == epoch:
             if self._switched:
-                self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # told before
+                self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # a repeated Commit
             elif not self._awaited:
                 self._switch()
         elif self._view is not None and self._view.epoch == epoch:
-            self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # and retired
+            self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # a repeated Commit, after Retire
 
     def _switch_of(self, connection_point: Peer, epoch: int) -> None:
         if self._next is None or self._next.epoch != epoch or self._switched:
             return
-        # The batch being gathered may hold what that one has sent before it switched.
+        # The pending batch may hold publications that this connection point sent before its Switch.
         self._send_batch()
         if len(self._awaited) > 1 or connection_point.slot not in self._awaited:
             self._awaited.discard(connection_point.slot)
@@ -354,7 +353,7 @@ class AccessPoint:
             self._switch()
 
     def _switch(self) -> None:
-        """Tell the matchers that the present epoch ends here: everything of it has come."""
+        """Send Switch to the matchers, after all publications of the current epoch have been sent."""
         assert self._view is not None, "a second view before a first"
         assert self._next is not None, "no next view"
         self._send_batch()
@@ -397,13 +396,13 @@ class AccessPoint:
         self._awaited = set()
 
     def _leave(self) -> None:
-        """Leave, if that is due, once every changed subscription that came here is answered."""
+        """Start leaving the cluster if this access point was removed and all its subscription changes are confirmed."""
         if self._leaving and not self._unanswered:
             self._leaving = False
             self._out.append(Flush())
 
     def _recover(self, view: View) -> None:
-        """Drop everything that is under way, and serve this view."""
+        """Discard all in-flight state and serve this view."""
         self._view = view
         self._since = view.epoch
         self._next = self._gathered_view = None
@@ -417,7 +416,7 @@ class AccessPoint:
         if self._slot not in view.access_points:
             self._out.append(Flush())
 
-    # Holding back, with the strategy stop_swap alone --------------------------------------------------------------
+    # Buffering during a view change, used only by the stop_swap strategy
 
     def _parked(self) -> tuple[int, int]:
         publications = sum(len(message.lengths) // 4 for _, message in self._parked_publications)
@@ -450,7 +449,7 @@ def _joined(messages: list[Publications]) -> Publications:
 
 
 def _cut(message: Publications, ends: list[int]) -> list[Publications]:
-    """Return the message in parts that end before these runs; the last of `ends` is the number of runs."""
+    """Split the message before each run index in `ends`, whose last element is the number of runs."""
     if len(ends) == 1:
         return [message]
     firsts = list(accumulate([run.count for run in message.runs], initial=0))
@@ -466,7 +465,7 @@ def _cut(message: Publications, ends: list[int]) -> list[Publications]:
 
 
 def _split(message: Publications, size: int) -> list[Publications]:
-    """Return the message in parts of whole runs. Each part but the last has at least `size` publications."""
+    """Split the message between runs, so that each part except the last has at least `size` publications."""
     ends, count = [], 0
     for end, run in enumerate(message.runs[:-1] if len(message.lengths) // 4 > size else (), start=1):
         count += run.count
@@ -477,7 +476,7 @@ def _split(message: Publications, size: int) -> list[Publications]:
 
 
 def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
-    """Return the runs of each copy, in their order. copies: the copy of each run."""
+    """Group the runs into one message per matcher copy, keeping their order. `copies[i]` is the copy for run i."""
     ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
     parts: defaultdict[int, list[Publications]] = defaultdict(list)
     for end, part in zip(ends, _cut(message, ends), strict=True):

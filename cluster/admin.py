@@ -1,4 +1,4 @@
-"""Scaling a running cluster from Python. Who asks the coordinator, and how, is handed in.
+"""Scale and inspect a running cluster from Python.
 
 async with launch(config) as broker:
     await broker.admin.scale(matchers=3, exit_points=2)
@@ -19,38 +19,40 @@ from cluster.messages.ids import subscription_id
 from cluster.verdict import judged
 
 POLL_S = 0.05
-"""Between two looks at an operation that is waited for."""
+"""The polling interval while waiting for an operation."""
 
 Question = OperatorRequest | StatusRequest
 Ask = Callable[[Question], Awaitable[Answer | Status]]
-"""Puts a question to the coordinator and returns its answer. Raises KittiwakeError if there is none."""
+"""A function that sends a request to the coordinator and returns the reply, or raises KittiwakeError."""
 
 Document = dict[str, Any]
 
 
 class Admin:
-    """What an operator can do. All methods raise KittiwakeError with the coordinator's own words when it refuses.
+    """The administrative API of a cluster. If the coordinator refuses a request, methods raise KittiwakeError.
 
-    An operation brings the cluster to the sizes that one `scale` asked for. It is a dict: `number`,
-    `wanted` (slots by layer), `copies` (of the matchers), `state` (running, done, aborted or merged), `reason`,
-    `groups_moved`, `groups_minimum`, `entries`, `bytes`, `duration_ms`, and `steps`, one for each view change, with
-    its `phases_ms`.
+    Each call of `scale` starts an operation, which is returned as a dict with the keys `number`, `wanted` (slots by
+    layer), `copies` (of the matchers), `state` (running, done, aborted or merged), `reason`, `groups_moved`,
+    `groups_minimum`, `entries`, `bytes`, `duration_ms`, and `steps` (one per view change, each with its `phases_ms`).
+
+    Args:
+        ask: Sends requests to the coordinator.
+        begun: Called with each operation that `scale` starts.
     """
 
     def __init__(self, ask: Ask, begun: Callable[[Document], None] = lambda operation: None) -> None:
-        """begun: called with each operation that `scale` has begun."""
         self._ask = ask
         self._begun = begun
 
     async def status(self) -> Document:
-        """Return the state of the cluster and of each slice."""
+        """Return the status of the cluster and of each slice."""
         answer = await self._ask(StatusRequest())
         assert isinstance(answer, Status), f"{type(answer).__name__} instead of a Status"
         document: Document = msgspec.json.decode(answer.document)
         return document
 
     async def transitions(self) -> list[Document]:
-        """Return the operations so far, oldest first."""
+        """Return the history of scaling operations, oldest first."""
         operations: list[Document] = (await self._request("transitions", {}))["operations"]
         return operations
 
@@ -67,12 +69,18 @@ class Admin:
         wait: bool = True,
         timeout_s: float | None = None,
     ) -> Document:
-        """Bring the layers to these numbers of slices, and replace those in `replace` by new ones, in one operation.
+        """Resize layers and replace slices in one operation, and return the operation.
 
-        matchers: how many matchers share the subscriptions. matcher_copies: how many such sets share the publications.
-        wait: until the operation is done or aborted; its `state` says which. If a later operation took over from it,
-              that one is waited for and returned. Without `wait` the operation is returned as it is at its beginning.
-        timeout_s: raise KittiwakeError if it still runs then; it goes on.
+        Args:
+            matchers: The number of partitions of the subscriptions.
+            matcher_copies: The number of complete copies of the matcher layer, which share the publications.
+            replace: (layer, slot) of slices to replace with new processes.
+            wait: Whether to wait until the operation's `state` is done or aborted. If it is merged into a later
+                operation, that one is awaited and returned.
+            timeout_s: How long to wait.
+
+        Raises:
+            KittiwakeError: The request was refused, or the timeout expired. A timeout does not stop the operation.
         """
         counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
         answer = await self._request("scale", _target(*counts, replace, strategy))
@@ -84,7 +92,7 @@ class Admin:
     async def replace(
         self, layer: str, slot: int, *, strategy: str | None = None, wait: bool = True, timeout_s: float | None = None
     ) -> Document:
-        """Replace a slice by a new one, which gets another slot. The other arguments are those of `scale`."""
+        """Replace a slice with a new process in another slot. The other arguments are as in `scale`."""
         return await self.scale(replace=[(layer, slot)], strategy=strategy, wait=wait, timeout_s=timeout_s)
 
     async def plan(
@@ -98,39 +106,48 @@ class Admin:
         replace: Sequence[tuple[str, int]] = (),
         strategy: str | None = None,
     ) -> Document:
-        """Return what `scale` with the same arguments would do, and do nothing."""
+        """Return the plan that `scale` would follow with these arguments, without changing anything."""
         counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
         return await self._request("plan", _target(*counts, replace, strategy))
 
     async def busiest(self, top: int = 20) -> Document:
-        """Return which subscriptions most notifications are for, from the matchers' samples.
+        """Return the subscriptions with the most matches, estimated from the matchers' samples.
 
-        Returns: `hits_per_s` of all, `subscriptions` (client_id, None where it is not connected; subscription, the
-        client's number of it; matcher; hits_per_s; share, 0 to 1), `missing`: matchers that have not reported yet.
+        Returns:
+            A dict with the total `hits_per_s`, the `subscriptions`, and the matchers whose reports are `missing`. Each
+                subscription has `client_id` (None if disconnected), `subscription` (the client's number for it),
+                `matcher`, `hits_per_s` and `share` (0 to 1).
         """
         return await self._request("busiest", {"top": top})
 
     async def clients(self, prefix: str = "", order: str = "waiting", top: int = 100) -> Document:
-        """Return the first `top` (1 to 100) of the clients whose id begins with `prefix`, durable sessions included.
+        """List the first `top` (1 to 100) clients and durable sessions whose id starts with `prefix`.
 
-        order: `waiting` (notifications not consumed), `dropped` or `rate`, each with the most first; or `name`.
-        Returns: `clients`, a row each; `total`, how many fit, of which `behind` do not take what is queued for them and
-        `holding` hold up publishers; `missing`, connection points that could not be asked.
-        A row's rates are measured since an earlier call, 1 to 30 s ago, and are None without one. The client whose id
-        is the whole prefix also has `filters`, of its first 100 subscriptions.
+        Rates are measured since a previous call 1 to 30 s earlier, and are None without one. A client whose id equals
+        the prefix also has `filters`, for its first 100 subscriptions.
+
+        Args:
+            order: `waiting` (unconsumed notifications), `dropped` or `rate`, all descending; or `name`.
+
+        Returns:
+            A dict with the `clients`, the `total` number of matching clients, how many of them are `behind` in
+                consuming their queue or are `holding` up publishers, and the unreachable (`missing`) connection points.
         """
         return await self._request("clients", {"prefix": prefix, "order": order, "top": top})
 
     async def usage(self) -> Document:
-        """Return what each user with a session uses, and which limits of its role hold it.
+        """Return the resource usage of each user with a session, and the limits that the user has reached.
 
-        Returns: `users`, by name the fields of `cluster.users.usage.Usage`; `missing`, connection points that could not
-        be asked. Rates are measured since an earlier call, 1 to 30 s ago, and are 0 without one.
+        Rates are measured since a previous call 1 to 30 s earlier, and are 0 without one.
+
+        Returns:
+            A dict with `users`, which maps names to the fields of `cluster.users.usage.Usage`, and the unreachable
+                (`missing`) connection points.
         """
         return await self._request("usage", {})
 
     async def abort(self) -> Document:
-        """Abort the operation that runs, and return it. A view change that is decided is completed first."""
+        """Abort the running operation and return it. A view change that is already committed completes first."""
         number: int = (await self._request("abort", {}))["operation"]
         return await self._operation(number)
 
@@ -144,14 +161,24 @@ class Admin:
         publisher: str = "",
         sequence: int = 0,
     ) -> Document:
-        """Return why a subscription matches a publication or not, and what became of its delivery.
+        """Explain whether a subscription matches a publication, and what happened to its delivery.
 
-        client_id, number: the subscriber, and its own number of the subscription; or subscription: the cluster's id.
-        attributes: the publication's, flat. publisher, sequence: its publisher's id and number, to tell the delivery.
-        Returns: `matches` (None if there is no such subscription), `filter` and `explanation` (of its normal form; see
-        cluster.language.Explanation.to_json; None for a filter that always matches), `permission` (what the user of the
-        subscriber `receives`, and whether that `holds`; None for everything), `delivery`: code and detail (see
-        cluster/verdict.py; None if no publisher is given), and the facts: `subscriber` and `publisher`.
+        Args:
+            attributes: The publication's flattened attributes.
+            client_id: The subscriber.
+            number: The subscriber's number for the subscription.
+            subscription: The cluster-wide subscription id, instead of `client_id` and `number`.
+            publisher: The publisher's client id, needed to trace the delivery.
+            sequence: The publication's sequence number, needed to trace the delivery.
+
+        Returns:
+            A dict with these keys, and the raw data in `subscriber` and `publisher`:
+
+            matches      None if there is no such subscription
+            filter       the filter's normal form as text; None if it always matches
+            explanation  see `cluster.language.Explanation.to_json`; None if the filter always matches
+            permission   what the subscriber's user `receives`, and whether that `holds`; None if unrestricted
+            delivery     a `code` and `detail` (see `cluster/verdict.py`); None without `publisher`
         """
         who: Document = {"client_id": client_id, "number": number}
         if client_id is None:
@@ -160,7 +187,7 @@ class Admin:
             who = {"subscription": subscription}
         publication = {"publisher": publisher, "sequence": sequence}
         facts = await self._request("why", who | publication)
-        if not facts and client_id:  # by its id the coordinator does not find a durable client that is away
+        if not facts and client_id:  # the coordinator cannot look up a disconnected durable client by id
             for row in (await self.clients(client_id, "name", 1))["clients"]:
                 if row["client_id"] == client_id:
                     who = {"subscription": subscription_id(row["client"], number)}
@@ -168,39 +195,43 @@ class Admin:
         return judged(facts, attributes, sequence if publisher else None)
 
     async def autoscaler(self, action: str = "explain", **arguments: Any) -> Document:
-        """Query or control the autoscaler; return its state and last decisions, as `autoscaler/explain.py` makes them.
+        """Query or control the autoscaler, and return its state and latest decisions (see `autoscaler/explain.py`).
 
-        action: `explain`          returns the last `count` decisions (1)
-                `mode`             sets `mode` to `auto`, `advise` or `manual`
-                `pause`, `resume`  stop all scaling, and end that
-        What is set holds until it is changed, also after a restart.
-        Raises: KittiwakeError if the cluster has no autoscaler, or for another action.
+        Args:
+            action: `explain` returns the last `count` decisions (default 1). `mode` sets `mode` to `auto`, `advise` or
+                `manual`. `pause` and `resume` stop and restart all scaling. Changes survive a restart.
+
+        Raises:
+            KittiwakeError: The cluster has no autoscaler, or the action is unknown.
         """
         return await self._request("autoscaler", {"action": action, **arguments})
 
     async def users(self, document: bytes | None = None, *, failed: str | None = None) -> Document:
-        """Hand new users over, or only return how far the present ones are in force.
+        """Optionally install new users, and return how far the current version has propagated.
 
-        document: as `cluster.users.document.encode` makes it; empty for a cluster without users, None changes nothing.
-        failed:   why the file with the users cannot be read, "" if it can; the metrics tell it.
-        Returns: `version`, `connection_points` (how many there are), `waiting` (the names of those at which the version
-        does not hold yet), `failed`.
+        Args:
+            document: The result of `cluster.users.document.encode`. Empty removes all users, and None changes nothing.
+            failed: Why the users file cannot be loaded, or "" if it can. This sets a metric.
+
+        Returns:
+            A dict with `version`, the number of `connection_points`, the names of those still `waiting` for the
+                version, and `failed`.
         """
         arguments = {"document": document, "failed": failed}
         return await self._request("users", {name: value for name, value in arguments.items() if value is not None})
 
     async def conditions(self) -> list[Document]:
-        """Return the defined conditions and shared rules, by name.
+        """Return the defined conditions and shared rules, sorted by name.
 
-        Each has the fields of `DefinedCondition`, what it `receives`, and its `connection_point` (None without one).
+        Each has the fields of `DefinedCondition`, its permission (`receives`), and its `connection_point` or None.
         """
         found: list[Document] = (await self._request("conditions", {}))["conditions"]
         return found
 
     async def define(self, name: str, text: str, *, of: str | Sequence[str] = (), replace: bool = False) -> Document:
-        """Define a condition that sees all readings, as `Client.define` does; return it when it runs.
+        """Define a condition with access to all readings, and return it once it is running.
 
-        text: a filter, with a rule behind `then`.
+        `text` is a filter followed by `then` and a rule. The other arguments are as in `Client.define`.
         """
         action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
         found = await self._change_condition({"action": action, "name": name, "text": text, "of": sources})
@@ -209,11 +240,11 @@ class Admin:
         return found
 
     async def undefine(self, name: str) -> None:
-        """Remove a condition with its state and its valid results. Raises KittiwakeError if there is none."""
+        """Remove a condition with its state and retained results. Raises KittiwakeError if it does not exist."""
         await self._change_condition({"action": "remove", "name": name})
 
     async def _change_condition(self, arguments: Document) -> Document | None:
-        """Ask for a change, and wait until it is in force; return the condition as it is then."""
+        """Request a change to a condition, wait until it has taken effect, and return the condition if it exists."""
         answer = await self._request("conditions", arguments)
         version = answer["version"]
         while True:
@@ -224,14 +255,13 @@ class Admin:
             answer = await self._request("conditions", {})
 
     async def wait(self, number: int, timeout_s: float | None = None) -> Document:
-        """Return the operation when it has ended. If a later one took over from it, that one is waited for and
-        returned."""
+        """Wait for an operation to finish and return it. A merged operation is followed to its successor."""
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
                     operation = await self._operation(number)
                     if operation["state"] == "merged":
-                        number += 1  # what came next, as that is what it was merged into
+                        number += 1  # an operation is always merged into the next one
                     elif operation["state"] != "running":
                         return operation
                     else:

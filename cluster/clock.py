@@ -1,7 +1,7 @@
-"""The time of day, for what must not go wrong by a clock that was set.
+"""A wall clock that ignores temporary jumps of the system clock.
 
-A machine's clock may be months ahead or behind for a minute, as before a time server's first answer. Who removes what
-is old by such a clock removes everything; who keeps the highest time seen waits until real time has caught up.
+The system clock can be wrong by months for a short time, for example before the first NTP response. Retention based on
+such a clock would delete everything, and a high-water mark would stall until real time caught up.
 """
 
 from __future__ import annotations
@@ -9,21 +9,23 @@ from __future__ import annotations
 from typing import Final
 
 LASTING_S: Final = 600.0
-"""A time that the clock was set to is believed when the clock has gone on from it for so long."""
+"""A jump of the system clock is accepted once it has persisted for this long."""
 SLACK_S: Final = 60.0
-"""A clock that is off by less is followed at once."""
+"""A jump of the system clock up to this size is accepted immediately."""
 
 
 class SteadyClock:
-    """Goes on with the time that passes, and follows the machine's clock where that does, or has been set for good."""
+    """A clock that advances by elapsed time, and adopts the system time only after small or persistent jumps."""
 
     def __init__(self, now_s: float) -> None:
         self._now_s = now_s
         self._off_s = self._lasted_s = 0.0
-        """How far the machine's clock is from this one, and for how long it has been."""
+        """The system clock's offset from this clock, and how long that offset has persisted."""
 
     def read(self, shown_s: float, passed_s: float) -> float:
-        """Return the time, in seconds since 1970. shown_s: by the machine's clock; passed_s: since the last reading."""
+        """Return the Unix time, given the system clock's value `shown_s` and the seconds elapsed since the last
+        call.
+        """
         self._now_s += passed_s
         off_s = shown_s - self._now_s
         same = abs(off_s - self._off_s) <= SLACK_S

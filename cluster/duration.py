@@ -1,4 +1,4 @@
-"""Durations as people write them: `90`, `"90s"`, `"1h"`, `"1h 30m"`, a `timedelta`."""
+"""Parse durations such as `90`, `"90s"`, `"1h"`, `"1h 30m"` or a `timedelta`."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ import re
 from datetime import timedelta
 
 Duration = float | str | timedelta
-"""Seconds, or text with units, or Python's own type."""
+"""A number of seconds, a string with units, or a timedelta."""
 
 UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "min": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
 _PART = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(ms|min|[smhdw])")
 
 
 def seconds_of(duration: Duration, name: str) -> float:
-    """Return the duration in seconds. name: of the argument, for the error.
+    """Convert a duration to seconds. A string without a unit is in seconds, and `inf` means forever.
 
-    Text without a unit is in seconds, and `inf` is for ever. Raises ValueError for what is no duration.
+    Raises:
+        ValueError: The string is not a duration. The message starts with the argument's `name`.
     """
     if isinstance(duration, timedelta):
         return duration.total_seconds()

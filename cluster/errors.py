@@ -1,23 +1,24 @@
-"""Every exception that Kittiwake raises on purpose.
+"""The exceptions that Kittiwake raises for expected failures.
 
-Each carries, as fields, what was expected and what came, so that a caller can react without reading the text.
-Codes are stable: they travel on the wire and are part of the client protocol.
+Each has fields with the details, so callers need not parse the message. Error codes are a stable part of the client
+protocol.
 """
 
 from __future__ import annotations
 
 
 class KittiwakeError(Exception):
-    """The base of all expected trouble; `code` is the stable word that travels on the wire."""
+    """Base class of Kittiwake's exceptions. `code` is a stable, machine-readable identifier of the error."""
 
     code = "error"
 
 
 class FilterError(KittiwakeError):
-    """A filter that is malformed, never true, or over a limit.
+    """A filter is malformed, can never match, or exceeds a limit.
 
-    position: index into the text in characters where the trouble starts; None for a filter not given as text.
-    limit:    the limit that was passed, None where the trouble is not a limit.
+    Attributes:
+        position: The character index of the error, or None if the filter was not given as text.
+        limit: The limit that was exceeded, or None.
     """
 
     code = "filter"
@@ -31,25 +32,27 @@ class FilterError(KittiwakeError):
 
 
 class FilterNotPermittedError(FilterError):
-    """A filter that matches nothing of what its user may receive."""
+    """A filter matches nothing that its user is allowed to receive."""
 
 
 class ConfigError(KittiwakeError):
-    """A configuration that is unreadable, has unknown keys, or values out of range; the text names the key."""
+    """A configuration is unreadable, or has an unknown key or an invalid value. The message names the key."""
 
     code = "config"
 
 
 class CodecError(KittiwakeError):
-    """Bytes that are not a message: who sent them is at fault, and its connection ends."""
+    """Received bytes are not a valid frame or message. The connection to their sender is closed."""
 
     code = "malformed"
 
 
 class RejectedError(KittiwakeError):
-    """A publication that the cluster refused; nobody received it.
+    """The cluster rejected a publication, so no subscriber received it.
 
-    sequence: the publisher's number of the publication. reason: names the attribute and the limit.
+    Attributes:
+        sequence: The publication's sequence number, if it had one.
+        reason: The cause, such as the offending attribute and the limit.
     """
 
     code = "rejected"
@@ -61,19 +64,19 @@ class RejectedError(KittiwakeError):
 
 
 class OverloadedError(RejectedError):
-    """A publication that asked to be stored, for which there was no room. It was delivered as any other."""
+    """A publication with `ack="stored"` was delivered, but could not be stored because the disk is full."""
 
     code = "overloaded"
 
 
 class NotPermittedError(RejectedError):
-    """A publication that its user may not send."""
+    """The user is not allowed to send this publication."""
 
     code = "permission"
 
 
 class ConnectionLostError(KittiwakeError):
-    """The connection ended and will not be renewed; `reason` is the broker's last word or the socket's error."""
+    """The connection is closed and the client will not reconnect. `reason` comes from the broker or the socket."""
 
     code = "connection"
 
@@ -84,9 +87,11 @@ class ConnectionLostError(KittiwakeError):
 
 
 class RefusedError(KittiwakeError):
-    """A request that the cluster refused and that changed nothing; `limit` as in FilterError.
+    """The cluster refused a request, and nothing changed.
 
-    code: the refusing part's word, as it came on the wire ("too_many", "policy", ...).
+    Attributes:
+        code: The broker's error code, such as "too_many" or "policy".
+        limit: The limit that was exceeded, or None.
     """
 
     code = "refused"
@@ -99,7 +104,7 @@ class RefusedError(KittiwakeError):
 
 
 class PolicyError(RefusedError):
-    """A slow-consumer policy that is malformed, unknown, or over a limit; position and limit as in FilterError."""
+    """A slow-consumer policy is malformed, unknown or too large. `position` and `limit` are as in FilterError."""
 
     code = "policy"
 
@@ -111,13 +116,13 @@ class PolicyError(RefusedError):
 
 
 class SessionError(KittiwakeError):
-    """What only a durable session has was asked of one that is not durable, or that has ended."""
+    """An operation requires a durable session, but the session is not durable or has ended."""
 
     code = "session"
 
 
 class SparkError(KittiwakeError):
-    """Spark cannot start, or was asked for what the matched output cannot give; names the option or the cause."""
+    """Spark cannot start, or a query on the matched output is invalid. The message names the option or the cause."""
 
     code = "spark"
 

@@ -1,4 +1,4 @@
-"""Which addresses nobody but this machine reaches."""
+"""Recognise loopback addresses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import ipaddress
 
 
 def is_loopback(host: str) -> bool:
-    """Tell whether an address stays on this machine; a name other than localhost counts as not."""
+    """Return whether the host is a loopback IP address or `localhost`. Other names are not resolved."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,13 +1,13 @@
-"""What every slice does besides its layer's work: it joins, makes its lanes, sends heartbeats and reports, and leaves.
+"""Cluster membership for every slice: joining, connecting lanes, sending heartbeats and reports, and leaving.
 
-(lane to the coordinator up)  ->  Join
-Install                       ->  lanes to the members that this layer sends to; when all are up, Installed
-Prepare                       ->  the same for the next view, and lanes within the layer where something is to move;
-                                  when all are up, Prepared
-Tick                          ->  Heartbeat with the machine's counters; Report with what was measured, where it is
-Gone                          ->  the lane to that one is let go of
-Recover                       ->  as Install, for a view in which members have got another incarnation
-Flushed                       ->  Left: the machine has no more to do, and everything that it sent is delivered
+LaneUp (coordinator)  ->  send Join
+Install               ->  connect to the next layer's slices, then send Installed
+Prepare               ->  connect to the next view's slices, including those of the same layer that exchange state,
+                          then send Prepared
+Tick                  ->  send Heartbeat with the counters, and Report when one is due
+Gone                  ->  close the lane to the process that exited
+Recover               ->  like Install, for a view in which some slices have new incarnations
+Flushed               ->  send Left, because all outgoing messages have been delivered
 """
 
 from __future__ import annotations
@@ -58,28 +58,29 @@ DOWNSTREAM = {
     MATCHER: EXIT_POINT,
     EXIT_POINT: CONNECTION_POINT,
 }
-"""Whom a layer dials; the lane carries both directions."""
+"""The layer to which each layer opens its lanes. Lanes are bidirectional."""
 
 OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire})
-"""The messages that `Role` handles itself, before or after the machine."""
+"""The membership messages, which `Role` handles in addition to or instead of the layer's state machine."""
 
 
 class Machine(Protocol):
-    """What every layer's machine offers."""
+    """The interface of each layer's state machine."""
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Handle one event and return the resulting instructions, in order."""
         ...
 
     def gauges(self) -> dict[str, int]:
-        """Return counters and what is held at the moment."""
+        """Return the current counter and gauge values."""
         ...
 
 
 def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
-    """Return the machine of a layer. The matcher's is imported here alone, as only it needs the compiled index.
+    """Create the state machine for a slice. The matcher is imported lazily, because it loads the compiled index.
 
-    key: random bytes, under which a connection point remembers who has logged in.
+    Args:
+        key: A random HMAC key for a connection point's cache of successful logins.
     """
     if peer.layer == MATCHER:
         from cluster.matcher.machine import Matcher
@@ -92,10 +93,11 @@ def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"")
 
 
 class Role:
-    """A layer's machine, and around it the slice's membership in the cluster.
+    """Wraps a layer's state machine and handles the slice's cluster membership.
 
-    join:     the message with which it joins.
-    measures: what the shell measures, for the reports; None sends none.
+    Args:
+        join: The message to send to the coordinator on connecting.
+        measures: The source of metric reports. None disables them.
     """
 
     def __init__(
@@ -110,16 +112,16 @@ class Role:
         self._view: View | None = None
         self._next: View | None = None
         self._up: set[Peer] = set()
-        self._dialled: dict[Peer, int] = {}  # the incarnation
+        self._dialled: dict[Peer, int] = {}  # the incarnation last dialled for each peer
         self._missing: set[Peer] = set()
-        self._answer: Installed | Prepared | None = None  # once no lane is missing
+        self._answer: Installed | Prepared | None = None  # to send once all lanes are connected
         self._joined = False
         self._left = False
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Handle one event and return the resulting instructions, in order."""
         if isinstance(event, Received):
-            # Nearly all that comes: told apart first, it does not pay for the patterns below.
+            # Fast path for data messages, which avoids the match statement below.
             if type(event.message) not in OF_MEMBERSHIP:
                 return self.machine.handle(event)
             if isinstance(event.message, Gone):
@@ -132,7 +134,7 @@ class Role:
                 self._up.add(peer)
                 if peer == COORDINATOR_PEER:
                     self._joined = True
-                    # It may be another incarnation of the coordinator, which has not heard Left.
+                    # The coordinator may have restarted and missed the earlier Left.
                     left = [Send(COORDINATOR_PEER, Left())] if self._left else []
                     return [Send(COORDINATOR_PEER, self._join), *left, *out]
                 if peer in self._missing:
@@ -167,14 +169,14 @@ class Role:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return what the machine counts and holds, and the view that it serves."""
+        """Return the state machine's counters and gauges, and the current view's epoch."""
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
 
     def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:
-        """End the lanes to matchers that a failover has taken out of the view.
+        """Close the lanes to matchers that a failover has removed from the view.
 
-        Gone does that too, but is lost if the coordinator crashes. No later incarnation need replace such a lane, and
-        its unconfirmed messages would keep this slice from ever leaving.
+        Gone also closes them, but is lost if the coordinator crashes. Such a lane may never be replaced, and its
+        unacknowledged messages would prevent this slice from ever leaving.
         """
         if not isinstance(message, Recover):
             return []
@@ -187,7 +189,7 @@ class Role:
         return [member for member in view.members if member.layer == DOWNSTREAM[self.peer.layer]]
 
     def _within(self, before: View, after: View) -> dict[Peer, Member]:
-        """Return the members of this slice's own layer with which it exchanges state in the view change."""
+        """Return the slices of the same layer with which this one exchanges state during the view change."""
         slots: set[int] = set()
         if self.peer.layer == MATCHER:
             for _, source, target in group_moves(before.owners, after.owners):
@@ -203,13 +205,13 @@ class Role:
     def _connect(
         self, dialled: list[Member], within: dict[Peer, Member], answer: Installed | Prepared
     ) -> list[Instruction]:
-        """Ask for the lanes that are missing, and answer when all are up. Within a layer the lower slot dials."""
+        """Open the missing lanes, and send `answer` once all are connected. Within a layer, the lower slot dials."""
         self._answer = answer
         self._missing = {member.peer for member in dialled} | set(within)
         dialled = [*dialled, *(member for peer, member in within.items() if peer > self.peer)]
         for member in dialled:
             if self._dialled.get(member.peer, member.incarnation) != member.incarnation:
-                self._up.discard(member.peer)  # that was another one
+                self._up.discard(member.peer)  # the existing lane is to an older incarnation
             self._dialled[member.peer] = member.incarnation
         self._missing -= self._up
         return [*(Connect(member) for member in dialled if member.peer in self._missing), *self._answer_if_up()]

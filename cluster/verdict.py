@@ -1,26 +1,25 @@
-"""`kittiwake why`: what became of a publication on its way to a subscription, as a code and a text.
+"""Determine, for `kittiwake why`, what happened to a publication on its way to a subscription.
 
-    rejected            the matchers refused the publication; nobody got it
-    consumed            delivered, and the client has reported it as consumed
-    delivered           written to the client's socket
-    waiting_for_credit  in the client's queue: it must consume something first
-    queued              in the client's queue: it does not read, is not connected, or it is written this moment
-    folded              taken by the subscription's rule, which has told nothing of it, and how that stands
-    dropped             removed from the client's queue, and by which policy
-    not_matching        the filter does not hold for it
-    not_permitted       the filter does, and the subscriber's user may not receive it
-    not_published       its publisher has not sent this sequence
-    under_way           taken in, not acknowledged yet
-    before_subscription taken in before the client asked for the subscription, or for its present filter or context
-    not_seen            none of these: it is older than what is remembered, or its publisher, or its session, has gone
-    unknown_client      nobody is logged in under this id
-    unknown_subscription  the client has no such subscription open
+    rejected              the matchers rejected the publication, so nobody received it
+    consumed              delivered, and reported as consumed by the client
+    delivered             written to the client's socket
+    waiting_for_credit    queued until the client consumes earlier notifications
+    queued                queued because the client is disconnected or not reading, or about to be written
+    folded                processed by the subscription's rule, which has not emitted it
+    dropped               removed from the client's queue by a policy
+    not_matching          the filter does not match
+    not_permitted         the filter matches, but the subscriber's user may not receive it
+    not_published         the publisher has not sent this sequence number
+    under_way             accepted but not yet acknowledged
+    before_subscription   accepted before the client set the subscription, its current filter or its context
+    not_seen              no record: too old, or the publisher or the session has gone
+    unknown_client        no client is logged in with this id
+    unknown_subscription  the client has no such subscription
 
-It is worked out from what the connection points remember (`connection_point/queue/recent.py`): 8 MiB of the last
-notifications sent and 8 MiB of those dropped, the last 4,096 frames of publications and the last 4,096 refused ones.
-For older ones the answer is `not_seen`. A publication is named by its publisher and sequence; if the publisher has been
-restarted, its last instance is meant. Times are those of the connection points' machines: if their clocks differ,
-`before_subscription` may be wrong by as much.
+The verdict is based on each connection point's recent history: 8 MiB each of sent and dropped notifications, the last
+4,096 Publish frames, and the last 4,096 rejected publications. A publication is identified by its publisher and
+sequence number, and a restarted publisher means its latest instance. Clock skew between connection points can make
+`before_subscription` wrong by the same amount.
 """
 
 from __future__ import annotations
@@ -37,14 +36,14 @@ Document = dict[str, Any]
 
 
 class Verdict(NamedTuple):
-    """One of the codes above, and why in words."""
+    """A delivery status code and its human-readable explanation."""
 
     code: str
     detail: str
 
 
 def judged(facts: Document, attributes: Mapping[str, Any], sequence: int | None) -> Document:
-    """Return the facts with what they come to: see Admin.why. sequence: None if no publisher was asked about."""
+    """Evaluate the connection points' data into the result of `Admin.why`. `sequence` is None without a publisher."""
     document: Document = {
         "matches": None,
         "filter": None,
@@ -75,7 +74,7 @@ def judged(facts: Document, attributes: Mapping[str, Any], sequence: int | None)
 
 
 def absent(facts: Document) -> Verdict | None:
-    """Return what is missing so that nothing can be explained; None if the subscription is there."""
+    """Return the verdict for an unknown client or subscription, or None if both exist."""
     subscriber = facts.get("subscriber")
     if subscriber is None:
         return Verdict("unknown_client", "no such client is logged in")
@@ -88,9 +87,11 @@ def absent(facts: Document) -> Verdict | None:
 
 
 def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = True) -> Verdict:
-    """Return what became of the publication that the facts are about.
+    """Return the delivery status of the publication that `facts` describes.
 
-    matches: whether the filter holds for it now; permitted: whether the subscriber's user may receive it now.
+    Args:
+        matches: Whether the subscription's current filter matches the publication.
+        permitted: Whether the subscriber's user may currently receive it.
     """
     missing = absent(facts)
     if missing is not None:

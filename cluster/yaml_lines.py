@@ -1,13 +1,13 @@
-"""YAML as plain values, together with the line that each key and value stands on.
+"""Parse YAML into plain values while recording the line number of each key and value.
 
-`yaml.safe_load` forgets where things stood, and takes a key given twice for its last value; a person who mends a file
-needs the line, and would look for the wrong one. Paths are tuples of keys and places: ("slo", 0, "target").
+Unlike `yaml.safe_load`, this keeps positions for error messages and rejects duplicate keys. A path is a tuple of keys
+and list indices, such as ("slo", 0, "target").
 
-A scalar means what a person reads, where YAML 1.1 means something else:
+Some scalars are interpreted more intuitively than in YAML 1.1:
 
-    010                   ten, not eight; 1e3 is a thousand, not text
-    1:30, 90s, 1h 30m     a duration, where the key names its unit (`..._s`, `..._ms`) or is `horizon`; else text
-    no, 12, 2026-01-01    text, where text is meant (`Lines.convert`)
+    010, 1e3              ten and one thousand, instead of octal and a string
+    1:30, 90s, 1h 30m     a duration if the key ends in `_s` or `_ms` or is `horizon`, otherwise a string
+    no, 12, 2026-01-01    a string if the setting expects one (`Lines.convert`)
 """
 
 from __future__ import annotations
@@ -27,36 +27,32 @@ T = TypeVar("T")
 Path = tuple[str | int, ...]
 FILE_BYTES: Final = 1 << 18
 MERGE: Final = "tag:yaml.org,2002:merge"
-"""Of the key `<<`: what it names is taken in, and the keys beside it go before."""
+"""The tag of YAML's merge key `<<`. Explicit keys override merged ones."""
 NUMBERS: Final = ("tag:yaml.org,2002:int", "tag:yaml.org,2002:float")
 PLAIN: Final = ("tag:yaml.org,2002:map", "tag:yaml.org,2002:seq")
 CLOCK: Final = r"(?:(\d+):)?(\d+):([0-5]\d(?:\.\d+)?)"
-"""Minutes and seconds, or hours before them."""
+"""Matches MM:SS or HH:MM:SS."""
 DURATION: Final = r"\d+(\.\d+)?\s*(ms|min|[smhdw])(\s*\d+(\.\d+)?\s*(ms|min|[smhdw]))*"
 NODES: Final = 20_000
-"""Values in one document, or one for every four bytes of a longer one; aliases count each time, so that a few of them
-cannot become billions."""
+"""Maximum values per document, raised to one per four bytes for large files. Stops exponential alias expansion."""
 
 
 class Lines:
-    """A parsed document.
-
-    value: plain dicts, lists and scalars.
-    lines: per path its line, from 1; of a key its own.
-    texts: per path what stands there, of scalars without quotes that are not text.
-    """
+    """A parsed YAML document with line numbers. `value` holds the plain dicts, lists and scalars."""
 
     def __init__(self, text: bytes, source: str, bytes_max: int = FILE_BYTES) -> None:
-        """Raises ConfigError, with source and line, if the text is too long, no YAML, or gives a key twice."""
+        """Parse the text. Raises ConfigError if it is too large, is invalid YAML, or has a duplicate key."""
         self.source = source
         self.lines: dict[Path, int] = {}
+        """The line number of each path, from 1. For a mapping entry, it is the line of the key."""
         self.texts: dict[Path, str] = {}
+        """The source text of each unquoted scalar that was parsed as something other than a string."""
         self._values_max = self._left = max(NODES, len(text) // 4)
         if len(text) > bytes_max:
             raise ConfigError(f"{source}: {len(text)} bytes, the limit is {bytes_max}")
         try:
             utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-            # The parser in C is four times as fast, and its errors are harder to understand.
+            # The C parser is four times as fast but has worse error messages, so use it only for large files.
             fast = len(text) > FILE_BYTES and yaml.__with_libyaml__
             loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(text.decode("utf-16" if utf16 else "utf-8-sig"))
             node = loader.get_single_node()
@@ -68,20 +64,22 @@ class Lines:
             raise ConfigError(f"{where}: not YAML: {error.problem or error.context}") from error
         except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
             raise ConfigError(f"{source}: not YAML: {error}") from error
-        except ValueError as error:  # such as a date that is none
+        except ValueError as error:  # for example, an invalid date
             raise ConfigError(f"{source}: {error}") from error
 
     def line(self, path: Path) -> int:
-        """Return the line of what the path leads to, or of the nearest that is there."""
+        """Return the line number of `path`, or of its nearest existing ancestor."""
         while path not in self.lines and path:
             path = path[:-1]
         return self.lines.get(path, 1)
 
     def convert(self, document: Any, kind: type[T], within: Path = ()) -> T:
-        """Return the document, or what was made of it, as settings. Raises: msgspec.ValidationError.
+        """Convert `document`, located at the path `within`, to the settings class `kind`.
 
-        A number, truth or date where text is meant becomes the text that stands in the file.
-        within: where the document stands in the whole one.
+        Where a string is expected, a number, boolean or date is replaced by its source text.
+
+        Raises:
+            msgspec.ValidationError: The document does not fit the class.
         """
         while True:
             try:
@@ -153,7 +151,7 @@ class Lines:
 
 
 def _in_unit(key: str, value: Any) -> Any:
-    """Return a duration, as `90s` or `1:30`, in the unit that the key names; everything else as it is."""
+    """Convert a duration such as `90s` or `1:30` to the unit in the key's suffix. Return other values unchanged."""
     if not isinstance(value, str) or not (key.endswith(("_s", "_ms")) or key == "horizon"):
         return value
     clock = re.fullmatch(CLOCK, value.strip(), re.ASCII)

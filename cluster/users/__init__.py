@@ -1,17 +1,17 @@
-"""Who may log in, and what each user may publish and receive. In reading order:
+"""Authentication, and each user's permissions to publish and receive.
 
-document     the file with the users: roles, users, limits, and every mistake in it
-secrets      how the file keeps secrets
-tokens       tokens of an existing directory
-directory    the question to an existing directory, and its answer
-template     the filters of roles, with `{user}` for the user's name
-permission   what one user may publish and receive
-publishing_rights    how `set` and `publish` apply to a publication and its replacing key
-payload_binding      finds and replaces the values of attributes in a JSON payload
-result_grants        which results of conditions a role's `receive` grants, and why not
-budgets      how often something may happen
-usage        what a user uses at the moment
-named_files  the last good keys of an issuer, and authorities of a directory
-gate         who may log in, with which client id
-editing      changes the file's text, a user at a time
+document           the schema and validation of the users file
+secrets            hashing of secrets and passwords
+tokens             JWT validation
+directory          authentication by an external HTTP service
+template           role filters with the `{user}` placeholder
+permission         one user's effective permission
+publishing_rights  enforcement of a role's `set` and `publish` on publications and replacing keys
+payload_binding    finding and replacing attribute values in a JSON payload
+result_grants      the condition results that a role's `receive` grants
+budgets            rate limits for publishing and for failed logins
+usage              a user's current resource usage
+named_files        fallback to the last good token keys and CA certificates
+gate               login decisions
+editing            comment-preserving edits of the users file
 """

@@ -1,4 +1,4 @@
-"""How often something may happen: token buckets, which allow a burst and then a steady rate."""
+"""Token-bucket rate limits for publishing and for failed logins."""
 
 from __future__ import annotations
 
@@ -8,24 +8,21 @@ from typing import Final
 from cluster.users.document import Limits
 
 BURST_MS: Final = 1000
-"""What a user has not used is there for it later, but no more than comes in this time."""
+"""A user can save up unused publish rate for at most this long."""
 REFUSED_COUNTS: Final = 100
-"""A refused publication counts as so many, but never as more than a second's."""
+"""A refused publication costs this many tokens, capped at one second's worth."""
 RATE: Final = 10_000
-"""Publications a second by which refused ones are counted for users whose rate is not limited."""
+"""The token rate per second that limits refused publications for users without a rate limit."""
 
 FAILURES: Final = 10
 FAILURES_MS: Final = 60_000
-"""Failed logins of one name from one address, and in which time so many are forgiven."""
+"""Each (user, address) pair may fail FAILURES logins per this period."""
 FAILING_MAX: Final = 100_000
-"""Pairs of name and address that are remembered, about 300 bytes each; of more, the oldest are forgotten."""
+"""Maximum (user, address) pairs tracked, at about 300 bytes each. The oldest are evicted first."""
 
 
 class Bucket:
-    """Holds tokens, `size` at most, and gets `size` new ones in `full_ms`.
-
-    left: may be negative, if more was taken than there was: then it takes longer until something can be taken again.
-    """
+    """A token bucket that holds up to `size` tokens and refills completely in `full_ms`. `left` can go negative."""
 
     __slots__ = ("_now_ms", "_per_ms", "_size", "left")
 
@@ -35,34 +32,31 @@ class Bucket:
         self._now_ms = now_ms
 
     def refill(self, now_ms: int) -> float:
-        """Add what has come since the last call; return what is left. A clock that was set back adds nothing."""
+        """Add the tokens accrued since the last call, and return the balance. A backward clock jump adds none."""
         self.left = min(self._size, self.left + max(0, now_ms - self._now_ms) * self._per_ms)
         self._now_ms = now_ms
         return self.left
 
     def take(self, tokens: float, now_ms: int) -> None:
-        """Take tokens, whether there are as many or not."""
+        """Remove tokens, going into debt if there are too few."""
         self.refill(now_ms)
         self.left -= tokens
 
     def is_low(self, now_ms: int) -> bool:
-        """Tell whether less than a quarter is left, as it is while tokens are taken as fast as they come."""
+        """Return whether less than a quarter of the tokens remain, which indicates that the limit is being hit."""
         return self.refill(now_ms) < self._size / 4
 
     @property
     def is_full(self) -> bool:
-        """Whether nothing was taken that has not come again, as of the last call."""
+        """Whether the bucket was full at the last call."""
         return self.left >= self._size
 
 
 class PublishingBudget:
-    """What the clients of one user may publish at the moment.
-
-    clients: how many of them are connected; they share what there is.
-    """
+    """One user's publish rate limits, which the user's `clients` connected clients share."""
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
-        """limits: of the user's role. Refused publications are limited whatever it says."""
+        """Create the buckets for a role's limits. Refused publications are rate-limited even without any."""
         self.clients = 0
         self.rates = limits.rates
         self._counts = limits.publications_per_s is not None
@@ -72,18 +66,18 @@ class PublishingBudget:
         self._bytes = None if limits.bytes_per_s is None else Bucket(limits.bytes_per_s, BURST_MS, now_ms)
 
     def publish(self, count: int, size: int, now_ms: int) -> None:
-        """Count publications, and their bytes, that a client has sent."""
+        """Charge `count` publications with a total of `size` bytes."""
         if self._counts:
             self._publications.take(count, now_ms)
         if self._bytes is not None:
             self._bytes.take(size, now_ms)
 
     def refuse(self, count: int, now_ms: int) -> None:
-        """Count publications that were refused: they cost the cluster more than others."""
+        """Charge refused publications, which cost the cluster more than accepted ones."""
         self._publications.take(count * self._refused_counts, now_ms)
 
     def room(self, now_ms: int) -> tuple[int | None, int | None]:
-        """Return how many publications, and bytes, a client may send now; None for no limit."""
+        """Return how many (publications, bytes) each client may send now. None means unlimited."""
         left = self._publications.refill(now_ms)
         publications = None if left >= 0 and not self._counts else max(0, int(left))
         size = None
@@ -97,7 +91,7 @@ class PublishingBudget:
         )
 
     def used_up(self, now_ms: int) -> list[str]:
-        """Return the names of the limits that slow the user's publishers down at the moment."""
+        """Return the names of the limits that currently throttle the user's publishers."""
         buckets = {
             "publications_per_s" if self._counts else "refused_publications": self._publications,
             "bytes_per_s": self._bytes,
@@ -105,22 +99,20 @@ class PublishingBudget:
         return [name for name, bucket in buckets.items() if bucket is not None and bucket.is_low(now_ms)]
 
     def is_unused(self, now_ms: int) -> bool:
-        """Tell whether nobody is there and nothing is used up, so that a new one would be the same."""
+        """Return whether this budget can be dropped, because it has no clients and its buckets are full."""
         self.room(now_ms)
         return not self.clients and self._publications.is_full and (self._bytes is None or self._bytes.is_full)
 
 
 class FailedLogins:
-    """Failed logins by name and address: so nobody can guess for long, nor lock a name out from elsewhere.
-
-    _buckets: the one that was taken from last stands last.
-    """
+    """Rate-limits failed logins per (user, address), which slows guessing without locking out other addresses."""
 
     def __init__(self) -> None:
         self._buckets: OrderedDict[tuple[str, str], Bucket] = OrderedDict()
+        """Ordered by last failure, oldest first."""
 
     def may_try(self, user: str, address: str, now_ms: int) -> bool:
-        """Tell whether a secret of this user from this address is looked at."""
+        """Return whether this user may attempt another login from this address."""
         bucket = self._buckets.get((user, address))
         if bucket is None:
             return True
@@ -130,11 +122,11 @@ class FailedLogins:
         return left >= 1
 
     def failed(self, user: str, address: str, now_ms: int) -> None:
-        """Count a failure."""
+        """Record a failed login."""
         bucket = self._buckets.pop((user, address), None) or Bucket(FAILURES, FAILURES_MS, now_ms)
         bucket.take(1, now_ms)
         self._buckets[user, address] = bucket
-        for _ in range(2):  # more than come in, so that what is forgiven goes soon
+        for _ in range(2):  # evict up to two entries per insertion, so that refilled buckets do not pile up
             oldest = next(iter(self._buckets.values()))
             oldest.refill(now_ms)
             if oldest.is_full or len(self._buckets) > FAILING_MAX:

@@ -1,4 +1,4 @@
-"""The file with the users: what may stand in it, and how it is read.
+"""The schema and validation of the users file.
 
     roles:
       sensor: {set: {station: "{user}"}, publish: kind == "air", receive: none}
@@ -7,8 +7,8 @@
       pza-espana: {role: sensor, secrets: ["sha256:9f2c..."]}
       maria: {role: operator, secrets: ["scrypt:15:8:3:SALT:HASH"]}
 
-Everything is checked when the file is read, so that connection points, which get the same as a message, can rely on it.
-Each mistake is told with the file, the line and the key.
+The file is fully validated when it is read, so connection points can trust the copy that they receive. Each error names
+the file, the line and the key.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from cluster.yaml_lines import Lines
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
 NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
 RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
-"""Names that no user can have: the cluster publishes about itself under them."""
+"""User names reserved for the cluster's own publications."""
 FILE_BYTES: Final = 16 << 20
 MISTAKES_TOLD: Final = 20
 
@@ -47,19 +47,19 @@ Section = TypeVar("Section", Tokens, Hook)
 
 
 class Limits(Settings, frozen=True, omit_defaults=True):
-    """What each user of the role may use of each connection point; null for no limit but those of the configuration.
+    """Limits for each user of the role, per connection point. With null, only the cluster's configured limits apply.
 
-    publications_per_s: Publications in a second; a faster publisher is slowed down.
-    bytes_per_s: Bytes of publications in a second, likewise.
-    subscriptions: Open subscriptions.
-    conjunctions: Size of a subscription's filter together with the role's, as `filters.conjunctions`.
-    filter_ms_per_s: Work for the filters of new subscriptions in a second; more of them wait.
-    connections: Open connections.
-    stall_ms: How long a subscriber with the policy `block` may hold publishers up; then its connection ends.
-    durable_sessions: Durable sessions.
-    valid_publications: Publications that are kept for later subscribers.
-    conditions: Conditions that the user has defined and shared rules that it has begun, in the whole cluster.
-    filter_bytes: Size of the filters of all open subscriptions, together with the role's, as the matchers get them.
+    publications_per_s: Maximum publications per second. Faster publishers are throttled.
+    bytes_per_s: Maximum published bytes per second. Faster publishers are throttled.
+    subscriptions: Maximum open subscriptions.
+    conjunctions: Maximum conjunctions of a subscription's filter combined with the role's; see `filters.conjunctions`.
+    filter_ms_per_s: CPU time per second for parsing new filters. Further subscriptions wait.
+    connections: Maximum open connections.
+    stall_ms: How long a subscriber with the `block` policy may block publishers before it is disconnected.
+    durable_sessions: Maximum durable sessions.
+    valid_publications: Maximum publications retained for later subscribers.
+    conditions: Maximum conditions and shared rules created by the user, in the whole cluster.
+    filter_bytes: Maximum total size of the user's open filters, each combined with the role's, in normal form.
     """
 
     publications_per_s: Positive | None = None
@@ -76,7 +76,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
 
     @property
     def rates(self) -> tuple[int | None, int | None]:
-        """The limits of publishing: `publications_per_s` and `bytes_per_s`."""
+        """The publish rate limits, as (`publications_per_s`, `bytes_per_s`)."""
         return self.publications_per_s, self.bytes_per_s
 
 
@@ -94,13 +94,13 @@ UNLIMITED: Final = Limits(
 
 
 class Role(Settings, frozen=True, omit_defaults=True):
-    """What its users may do. `{user}` in a text stands for the user's name.
+    """The permissions of a group of users. `{user}` in a string is replaced by the user's name.
 
-    set: Attributes that the broker writes into each publication, over whatever the client says.
-    publish: `all`, `none`, or a filter that each publication must match, after `set`.
-    receive: `all`, `none`, or a filter that is joined to each subscription.
-    limits: See below.
-    define: Which conditions its users may define and remove: `none`, `own` (named `USER/...`), or `all`.
+    set: Attributes that the broker writes into each publication, overwriting the client's values.
+    publish: `all`, `none`, or a filter that each publication must match after `set` is applied.
+    receive: `all`, `none`, or a filter that is combined with each subscription using `and`.
+    limits: The role's rate limits and quotas.
+    define: Which conditions the users may define and remove: `none`, `own` (named `USER/...`), or `all`.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -113,10 +113,10 @@ class Role(Settings, frozen=True, omit_defaults=True):
 class User(Settings, frozen=True, omit_defaults=True):
     """A person or device that logs in. Names have 1 to 64 letters, digits, dots, hyphens, `_`, `@`, colons and bars.
 
-    role: The name of the role.
-    secrets: Hashes; any of the secrets logs the user in. `kittiwake user` writes them.
-    certificate: The name in the certificate with which the user logs in without a secret.
-    disabled: true keeps the user out.
+    role: The name of the user's role.
+    secrets: Hashes of the accepted secrets and passwords, written by `kittiwake user`.
+    certificate: The name in a client certificate that logs the user in without a secret.
+    disabled: true refuses all logins of the user.
     """
 
     role: str
@@ -126,7 +126,7 @@ class User(Settings, frozen=True, omit_defaults=True):
 
 
 class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """All that the file says. `tokens.keys` and `hook.ca` have the texts of these files here, and not their names."""
+    """The contents of the users file. Here `tokens.keys` and `hook.ca` hold the files' contents instead of paths."""
 
     roles: dict[str, Role] = {}
     users: dict[str, User] = {}
@@ -142,17 +142,17 @@ class _File(Settings, frozen=True):
 
 
 encode = msgspec.msgpack.Encoder().encode
-"""A UsersDocument -> bytes, for the message `Users`."""
+"""Serialises a UsersDocument for the `Users` message."""
 _decoder = msgspec.msgpack.Decoder(UsersDocument)
 
 
 def decode(data: bytes) -> UsersDocument:
-    """Return what `encode` was given."""
+    """Deserialise the document in a `Users` message."""
     return _decoder.decode(data)
 
 
 def read_users(path: str | Path, named: NamedFiles | None = None) -> UsersDocument:
-    """Read the file with the users, which others must not be able to read. Raises ConfigError."""
+    """Load the users file. Raises ConfigError if it is invalid, or accessible to anyone but its owner."""
     path = Path(path)
     try:
         text = path.read_bytes()
@@ -165,9 +165,14 @@ def read_users(path: str | Path, named: NamedFiles | None = None) -> UsersDocume
 
 
 def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None = None) -> UsersDocument:
-    """Return what the text of such a file says. Raises ConfigError, which names each mistake.
+    """Parse and validate the text of a users file.
 
-    source: the name of the file, for errors. folder: where the files that it names are. named: see NamedFiles.
+    Args:
+        source: The file name to use in error messages.
+        folder: The directory against which paths in the file are resolved.
+
+    Raises:
+        ConfigError: The file is invalid. The message lists the errors.
     """
     lines = Lines(text, source, FILE_BYTES)
     if lines.value is None:
@@ -211,9 +216,11 @@ def _with_file(
     lines: Lines,
     named: NamedFiles,
 ) -> Section:
-    """Return a section with the text of a file in place of its name. Raises ConfigError.
+    """Return the section with a file path replaced by that file's contents. Raises ConfigError.
 
-    place: the section and the key that names the file. owner: the key for `NamedFiles.last_good`.
+    Args:
+        place: The (section, key) of the path.
+        owner: The issuer or URL under which `NamedFiles.last_good` caches the contents.
     """
     section, key = place
     name, owner = getattr(settings, key), f"{section} {owner}"
@@ -238,7 +245,7 @@ def _with_file(
 
 
 def _check(settings: Section, check: Callable[[Section], object], lines: Lines, section: str) -> None:
-    """Put the place before what is wrong with a section, which says its own key. Raises ConfigError."""
+    """Run `check` on a section, and prefix any ConfigError with the file, line and section."""
     try:
         check(settings)
     except ConfigError as error:
@@ -247,7 +254,6 @@ def _check(settings: Section, check: Callable[[Section], object], lines: Lines, 
 
 
 def _role(value: Any, lines: Lines, path: Places) -> Role:
-    """Return a role. Raises ConfigError."""
     _check_name(lines, path)
     if isinstance(value, dict) and isinstance(value.get("set"), dict):
         value = {**value, "set": {name: _set(one, lines, (*path, "set", name)) for name, one in value["set"].items()}}
@@ -261,7 +267,7 @@ def _role(value: Any, lines: Lines, path: Places) -> Role:
 
 
 def _set(value: Any, lines: Lines, path: Places) -> Value:
-    """Return the value of an attribute that a role sets. Raises ConfigError."""
+    """Validate one attribute value in a role's `set`. Raises ConfigError."""
     try:
         if len(attribute_name(path[-1]).encode()) > DEFAULT_LIMITS.name_bytes:
             raise FilterError(f"an attribute's name has {DEFAULT_LIMITS.name_bytes} bytes at most")
@@ -269,14 +275,13 @@ def _set(value: Any, lines: Lines, path: Places) -> Value:
             raise FilterError("a value is text, a number, true, false or null")
         if value is None:
             return None
-        # A date is text here.
+        # YAML parses unquoted dates, so use their source text instead.
         return literal(value if isinstance(value, bool | int | float | str) else lines.texts[path])
     except FilterError as error:
         raise ConfigError(_told(lines, path, str(error))) from error
 
 
 def _user(value: Any, lines: Lines, path: Places) -> User:
-    """Return a user. Raises ConfigError."""
     _check_name(lines, path)
     if path[-1] in RESERVED_NAMES:
         raise ConfigError(_told(lines, path, "the cluster itself has this name"))
@@ -295,7 +300,7 @@ def _check_name(lines: Lines, path: Places) -> None:
 
 
 def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, User]) -> Iterator[tuple[Places, str]]:
-    """Yield what does not fit together: where, and why."""
+    """Yield (path, message) for unknown roles, duplicate certificates, and users who cannot log in."""
     for word, role in file.tokens.roles.items() if file.tokens else ():
         if role not in (file.roles or {}):
             yield ("tokens", "roles", word), f"no role {role!r}"
@@ -313,6 +318,6 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
 
 
 def _told(lines: Lines, path: Places, what: str) -> str:
-    """Return a mistake with its place: `users.yaml:7: users.maria.secrets[0]: ...`."""
+    """Prefix an error message with its location: `users.yaml:7: users.maria.secrets[0]: ...`."""
     key = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
     return f"{lines.source}:{lines.line(path)}: {key}: {what}"

@@ -1,8 +1,8 @@
-"""Changes the text of the file with the users: one user at a time, and nothing else.
+"""Edit one user in the users file while leaving all other text unchanged.
 
-Comments, the order and the spelling of all other lines survive, as the file is also written by hand. A user is written
-on one line; comments that stood inside of a longer entry move above it. Each change is parsed again, and refused if it
-says anything but what was wanted, for example because other parts of the file refer to that line.
+People also edit the file by hand, so comments, order and formatting are preserved. A user is written on one line, and
+comments inside a multi-line entry move above it. Each result is parsed again, and rejected if anything else changed,
+for example through a YAML alias.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ roles:
   # district-3: {publish: none, receive: district == 3 and public == true}
 users:
 """
-"""What a new file holds before its first user."""
+"""The initial contents of a new users file."""
 
 PLAIN: Final = re.compile("[A-Za-z_][A-Za-z0-9_.-]*")
-"""Text that needs no quotes, unless it is one of WORDS."""
+"""Matches strings that need no quotes in YAML, unless they are in WORDS."""
 WORDS: Final = frozenset(("true", "false", "yes", "no", "on", "off", "null", "y", "n"))
 LOADER: Final[Any] = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
 
 Parsed = dict[str, Any] | list[Any] | tuple[str, str] | None
-"""What a text says, apart from how it is written. A scalar is its tag and its text."""
+"""A YAML value without its formatting. A scalar is a (tag, text) pair."""
 
 
 def entry_of(user: User) -> str:
-    """Return what stands behind a user's name: `{role: sensor, secrets: ["sha256:..."]}`."""
+    """Format a user as one line of YAML, such as `{role: sensor, secrets: ["sha256:..."]}`."""
     return _flow(msgspec.to_builtins(user))
 
 
 def names_in(text: str, source: str) -> tuple[list[str], list[str]]:
-    """Return the names of the roles and those of the users, in their order. Raises ConfigError for what is no YAML."""
+    """Return the role names and the user names, in file order. Raises ConfigError for invalid YAML."""
     found = Lines(text.encode(), source, FILE_BYTES).value
     parts = [found.get(key) if isinstance(found, dict) else None for key in ("roles", "users")]
     roles, users = (list(part) if isinstance(part, dict) else [] for part in parts)
@@ -55,10 +55,10 @@ def names_in(text: str, source: str) -> tuple[list[str], list[str]]:
 
 
 def with_user(text: str, name: str, user: User, source: str) -> str:
-    """Return the file's text with this user, in place of the one that has the name, or behind all others.
+    """Return the file's text with the user replaced or appended. `source` is the file name for error messages.
 
-    source: the name of the file, for errors.
-    Raises: ConfigError if the text is no YAML, or the user's line cannot be changed alone.
+    Raises:
+        ConfigError: The text is invalid YAML, or the entry cannot be changed without affecting others.
     """
     entry = entry_of(user)
     line = f"{_scalar(name)}: {entry}"
@@ -81,7 +81,7 @@ def with_user(text: str, name: str, user: User, source: str) -> str:
 
 
 def without_user(text: str, name: str, source: str) -> str:
-    """Return the file's text without this user, who must be in it. Raises as `with_user`."""
+    """Return the file's text with an existing user removed. Raises ConfigError like `with_user`."""
     root = _parse(text, source)
     former = _users(root, source)
     assert former is not None, f"{name} is no user"
@@ -101,18 +101,18 @@ def without_user(text: str, name: str, source: str) -> str:
 
 
 def _parse(text: str, source: str) -> Any:
-    """Return the root node; None for a text without values. Raises ConfigError."""
+    """Return the root YAML node, or None for an empty document. Raises ConfigError."""
     if "*" in text:
-        Lines(text.encode(), source, FILE_BYTES)  # refuses references that unfold to billions of values
+        Lines(text.encode(), source, FILE_BYTES)  # rejects exponential alias expansion
     try:
         return yaml.compose(text, Loader=LOADER)
     except yaml.YAMLError as error:
-        Lines(text.encode(), source, FILE_BYTES)  # raises what people understand
+        Lines(text.encode(), source, FILE_BYTES)  # raises a clearer error
         raise ConfigError(f"{source}: not YAML: {error}") from error
 
 
 def _users(root: Any, source: str) -> Any:
-    """Return the key and the value node of `users`; None if there is no such key."""
+    """Return the key and value nodes of `users`, or None if the key is missing."""
     if root is None:
         return None
     if not isinstance(root, yaml.MappingNode):
@@ -128,7 +128,7 @@ def _find(node: Any, name: str) -> Any:
 
 
 def _first_user(text: str, root: Any, former: Any, line: str) -> str:
-    """Return the text with a first user below `users:`, behind which stand `{}` or nothing."""
+    """Insert the first user into an empty `users:` section."""
     key, value = former
     begin, end = key.end_mark.index, _end(value)
     if root.flow_style:
@@ -138,7 +138,7 @@ def _first_user(text: str, root: Any, former: Any, line: str) -> str:
 
 
 def _inserted(text: str, node: Any, line: str) -> str:
-    """Return the text with one more `key: value` at the end of a mapping that is not empty."""
+    """Append a `key: value` entry to a non-empty mapping."""
     end = _end(node.value[-1][1])
     if node.flow_style:
         return f"{text[:end]}, {line}{text[end:]}"
@@ -146,11 +146,11 @@ def _inserted(text: str, node: Any, line: str) -> str:
 
 
 def _replaced(text: str, pair: Any, entry: str) -> str:
-    """Return the text with another value behind a key."""
+    """Replace the value of a mapping entry, moving the comments inside it above the key."""
     key, value = pair
     begin = key.end_mark.index
     end = _end(value)
-    if end < begin:  # an alias: the value itself stands elsewhere
+    if end < begin:  # an alias, whose node is located earlier in the file
         alias = re.compile(r"\s*:\s*\*[^\s,}]+").match(text, begin)
         end = begin if alias is None else alias.end()
     above = text.rfind("\n", 0, key.start_mark.index) + 1
@@ -160,7 +160,7 @@ def _replaced(text: str, pair: Any, entry: str) -> str:
 
 
 def _comments(part: str) -> list[str]:
-    """Return the comments in a part of a text that begins behind a key."""
+    """Return the comments in a YAML fragment that starts right after a key."""
     if "#" not in part:
         return []
     gaps, last = [], 0
@@ -173,7 +173,7 @@ def _comments(part: str) -> list[str]:
 
 
 def _with_line(text: str, place: int, line: str) -> str:
-    """Return the text with one more line, or several, below the one that has this place."""
+    """Insert one or more lines after the line that contains the offset `place`."""
     newline = "\r\n" if "\r\n" in text else "\n"
     end = _line_end(text, place)
     before = text[:end]
@@ -183,12 +183,12 @@ def _with_line(text: str, place: int, line: str) -> str:
 
 
 def _line_end(text: str, place: int) -> int:
-    """Return where the next line begins."""
+    """Return the offset of the first line that starts after `place`."""
     return text.find("\n", place) + 1 or len(text)
 
 
 def _end(node: Any) -> int:
-    """Return where the text of a node ends, without comments and empty lines behind it."""
+    """Return the end offset of a node, excluding trailing comments and blank lines."""
     while isinstance(node, yaml.CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
         node = last[1] if isinstance(last, tuple) else last
@@ -202,7 +202,7 @@ def _column(node: Any) -> int:
 
 
 def _checked(after: str, root: Any, wanted: dict[str, Parsed], source: str, name: str) -> str:
-    """Return the new text if it has these users, and all else is as it was. Raises ConfigError."""
+    """Return the edited text if it has exactly the wanted users and no other change. Otherwise raise ConfigError."""
     before = {} if root is None else _plain(root)
     assert isinstance(before, dict), "the root is a mapping"
     try:
@@ -228,7 +228,7 @@ def _plain(node: Any) -> Parsed:
 
 
 def _flow(value: Any) -> str:
-    """Return a value as YAML on one line."""
+    """Format a value as one line of flow-style YAML."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{_scalar(key)}: {_flow(one)}" for key, one in value.items()) + "}"
     if isinstance(value, list | tuple):
@@ -237,6 +237,6 @@ def _flow(value: Any) -> str:
 
 
 def _scalar(text: str) -> str:
-    """Return a text in quotes if it needs them."""
+    """Format a string as a YAML scalar, with quotes only if necessary."""
     plain = PLAIN.fullmatch(text) is not None and text.lower() not in WORDS
     return text if plain else json.dumps(text, ensure_ascii=False)

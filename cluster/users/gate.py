@@ -1,23 +1,22 @@
-"""Judges every login, whatever protocol the client speaks.
+"""Authenticate logins for all client protocols.
 
-    login(request)  ->  LoggedIn | LoginRefused      at once
-                    ->  Check                        what takes long; then checked(check, result) gives one of the two
+`Gate.login` returns LoggedIn or LoginRefused immediately, or a slow Check. The caller runs the check and passes its
+result to `Gate.checked`.
 
-    who                                                   logs in with
-    a user in the file, with a secret or a certificate    that alone
-    a user in the file, with neither                      a token
-    a guest: a name that is not in the file               a token, or a password that the directory accepts
+    user                                                   authenticates with
+    listed in the users file, with a secret or certificate only that secret or certificate
+    listed in the users file, with neither                 a token
+    not listed (a guest)                                   a token, or a password that the directory accepts
 
-So no token and no directory can let somebody in under the name of a user who has a secret.
+A token or the directory can therefore never impersonate a user who has a secret.
 
-The role of a guest belongs to its login, not to its name: two tokens of one subject may name different roles. The
-caller keeps `LoggedIn.guest` with the connection and passes it to `permission`.
+A guest's role belongs to the login and not to the name, because two tokens for one subject may name different roles.
+The caller stores `LoggedIn.guest` with the connection and passes it to `permission`.
 
-A password that somebody has chosen takes a third of a second to check, but only the first time: the gate remembers an
-HMAC of name and password, under a key that nobody else has, for as long as the file has that password's hash.
+Verifying a user-chosen password takes a third of a second. After a success, the gate caches an HMAC of the name and
+password for as long as the users file contains that password's hash.
 
-All refusals of a wrong login have one text, whatever was wrong, so that nobody learns which names there are. The caller
-sees to it that they take the same time.
+All failed logins get the same message, which prevents user enumeration. The caller makes them take the same time.
 """
 
 from __future__ import annotations
@@ -43,47 +42,39 @@ WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: a client says its user and password"
 CLIENT_ID_BYTES: Final = 128
 REMEMBERED_MAX: Final = 10_000
-"""Logins by password that are remembered, and answers of the directory; of more, the oldest are forgotten."""
+"""Maximum entries in each cache of password checks and directory responses. The oldest are evicted first."""
 PERMISSIONS_MAX: Final = 100_000
-"""Cached permissions; beyond that, the oldest are dropped."""
+"""Maximum cached permissions. The oldest are evicted first."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoginRequest:
-    """What a client says when it logs in.
-
-    user, password:   "" for what it does not say. password: a secret, a password or a token.
-    client_id:        one that begins with "/" gets the user's name before it.
-    address:          the client's, without the port.
-    certificate_name: the name in the certificate that it has shown and that was verified; "" without one.
-    """
+    """A client's login credentials. Missing values are empty strings."""
 
     user: str
     password: str = field(repr=False)
+    """A generated secret, a password or a token."""
     client_id: str
+    """An id that starts with "/" is prefixed with the user name."""
     address: str = ""
+    """The client's IP address."""
     certificate_name: str = ""
+    """The name in the client's verified TLS certificate."""
 
 
 class LoggedIn(NamedTuple):
-    """The client may come in.
-
-    client_id: the one that counts.
-    ends_ms:   when the login ends, milliseconds since 1970; None for never.
-    guest:     what a token or the directory has granted; None for a secret or a certificate.
-    """
+    """A successful login, with the effective client id."""
 
     permission: Permission
     client_id: str
     ends_ms: int | None = None
+    """When the login expires, in Unix milliseconds, or None for never."""
     guest: GuestLogin | None = None
+    """The role granted by a token or the directory. None for a login by secret or certificate."""
 
 
 class LoginRefused(NamedTuple):
-    """The client may not come in.
-
-    code, reason:  for the client. logged_reason: for operators alone.
-    """
+    """A failed login. The client receives `code` and `reason`, whereas `logged_reason` goes only to the log."""
 
     code: str
     reason: str
@@ -92,19 +83,19 @@ class LoginRefused(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PasswordCheck:
-    """Which of these is the password? Its result is the one that `matches`, or None."""
+    """A slow password verification, to be run outside the event loop."""
 
     request: LoginRequest
     secrets: tuple[StoredSecret, ...]
 
     def run(self) -> StoredSecret | None:
-        """Return the result. Cost: a third of a second for each secret, without Python's lock."""
+        """Return the stored hash that matches the password, or None. Takes 0.3 s per hash and releases the GIL."""
         return next((secret for secret in self.secrets if secret.matches(self.request.password)), None)
 
 
 @dataclass(frozen=True, slots=True)
 class DirectoryCheck:
-    """Does the directory know this user? Its result is a DirectoryAnswer, or None if it was not asked."""
+    """A request to the external user directory. Its result is a DirectoryAnswer, or None if it was not sent."""
 
     request: LoginRequest
     hook: Hook = field(repr=False)
@@ -114,34 +105,33 @@ Check = PasswordCheck | DirectoryCheck
 
 
 class Gate:
-    """Who may come in, by the last Users message.
-
-    version: of that message; 0 before the first. is_open: whether there are no users, so that all may do everything.
-    """
+    """Authenticates logins and resolves permissions according to the latest Users message."""
 
     def __init__(self, key: bytes = b"") -> None:
-        """key: random bytes that nobody else has, under which right passwords are remembered."""
+        """Create an open gate. `key` is a secret random HMAC key for caching passwords."""
         self.version = 0
+        """The version of the latest Users message, or 0 before the first."""
         self.is_open = True
+        """Whether the cluster has no users, and therefore no access control."""
         self._key = key
         self._document = UsersDocument()
         self._tokens: TokenJudge | None = None
         self._tokens_failure = ""
-        self._permissions: dict[tuple[str, str], Permission] = {}  # by user and role
+        self._permissions: dict[tuple[str, str], Permission] = {}  # by (user, role)
         self._certificates: dict[str, str] = {}
         self._terms: dict[str, bytes] = {}
-        self._known_wrong: dict[bytes, None] = {}  # names and passwords that have failed under the present users
+        self._known_wrong: dict[bytes, None] = {}  # HMACs of credentials that failed since the last `install`
         self._remembered: dict[bytes, StoredSecret] = {}
-        self._answers: dict[bytes, tuple[str, int]] = {}  # of the directory: the role, and until when it holds
+        self._answers: dict[bytes, tuple[str, int]] = {}  # cached directory responses: (role, expiry in ms)
         self._failures = FailedLogins()
 
-    # Who there is -------------------------------------------------------------------------------------------------
+    # Users and permissions
 
     def install(self, users: Users) -> set[str]:
-        """Let these users hold; return the file's users whose permission has changed, those that have ended included.
+        """Install new users, and return the names of those who were added or removed or whose permission changed.
 
-        "" is among them if there were no users before, or are none from here on. The gate does not know which guests
-        are connected: the caller asks `permission` again for each.
+        The result includes "" if access control was switched on or off. It excludes guests, so the caller must call
+        `permission` again for each connected guest.
         """
         former, was_open, before = self._document, self.is_open, self._roles()
         self.version = users.version
@@ -162,13 +152,13 @@ class Gate:
         return {name for name in before | after if before.get(name) != after.get(name) or after.get(name) in edited}
 
     def _roles(self) -> dict[str, str]:
-        """Return the role of each user of the file that is not disabled."""
+        """Return the role of each enabled user in the users file."""
         return {name: user.role for name, user in self._document.users.items() if not user.disabled}
 
     def permission(self, user: str, guest: GuestLogin | None = None) -> Permission | None:
-        """Return what a login may do now; None if it is no longer valid.
+        """Return a login's current permission, or None if the login is no longer valid.
 
-        guest: as in `LoggedIn`, possibly from another process.
+        `guest` is the login's `LoggedIn.guest`, which may come from another process.
         """
         if self.is_open:
             return EVERYTHING_ALLOWED
@@ -182,7 +172,7 @@ class Gate:
         return found
 
     def _role(self, user: str, guest: GuestLogin | None) -> str:
-        """Return the name of a login's role, or "" if the login would be refused today."""
+        """Return the name of a login's role, or "" if the login would now be refused."""
         entry = self._document.users.get(user)
         if guest is not None:
             if guest.terms != self._terms.get(guest.source):
@@ -190,11 +180,11 @@ class Gate:
             if entry is None:
                 return guest.role
             if guest.source == "hook" or entry.secrets or entry.certificate:
-                return ""  # the name now belongs to somebody else
+                return ""  # the name now belongs to a user in the file
         return "" if entry is None or entry.disabled else entry.role
 
     def is_known(self, user: str) -> bool:
-        """Tell whether there is such a user, disabled or not. Where there are guests, any name may be one."""
+        """Return whether the user exists, even if disabled. With tokens or a directory, any name may exist."""
         document = self._document
         return self.is_open or user in document.users or document.tokens is not None or document.hook is not None
 
@@ -203,10 +193,10 @@ class Gate:
         """Whether clients may log in with tokens, which are longer than secrets."""
         return self._document.tokens is not None
 
-    # Logins -------------------------------------------------------------------------------------------------------
+    # Logins
 
     def login(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused | Check:
-        """Judge a login. now_ms: milliseconds since 1970."""
+        """Authenticate a login at `now_ms` (Unix milliseconds), or return the slow check that it needs."""
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
         if not request.password:
@@ -221,7 +211,7 @@ class Gate:
         if user.disabled:
             return self._failed(request, "the user is disabled", now_ms)
         if self._mark(request) in self._known_wrong:
-            # A repetition is no guess. Counting it would let one stale device lock out the others behind its address.
+            # A repeated secret is not a new guess. Counting it would let a stale device lock out others at its address.
             return _wrong("the same wrong secret as before")
         secrets = _secrets(user, now_ms)
         if any(not secret.is_slow and secret.matches(request.password) for secret in secrets):
@@ -234,7 +224,7 @@ class Gate:
         return PasswordCheck(request, slow)
 
     def checked(self, check: Check, found: Any, now_ms: int) -> LoggedIn | LoginRefused:
-        """Judge a login whose check is done. found: the result that the check describes."""
+        """Complete a login, given the result `found` of its slow check."""
         request = check.request
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
@@ -250,7 +240,7 @@ class Gate:
         return self._admitted(request.user, request)
 
     def renew(self, user: str, token: str, now_ms: int) -> LoggedIn | LoginRefused:
-        """Validate a new token for a connection of `user`. now_ms: milliseconds since 1970."""
+        """Validate a new token for a connection of `user` at `now_ms` (Unix milliseconds)."""
         found = self._by_token(LoginRequest("", token, "/"), now_ms)
         if isinstance(found, LoggedIn) and found.permission.user != user:
             reason = f"the new token is that of {found.permission.user!r}, not of {user!r}"
@@ -268,8 +258,10 @@ class Gate:
         return self._admitted(name, request)
 
     def _by_token(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
-        """Judge a login by a token. Failures are not counted: nobody guesses a signature, and clients that say no name
-        would lock each other out. The user name beside the token is ignored, as MQTT 3.1.1 requires one."""
+        """Authenticate by token. The supplied user name is ignored, because MQTT 3.1.1 forces clients to send one.
+
+        Failures are not rate-limited: signatures cannot be guessed, and nameless clients would lock each other out.
+        """
         if self._tokens is None:
             return _wrong(self._tokens_failure)
         try:
@@ -300,7 +292,7 @@ class Gate:
         return DirectoryCheck(request, hook)
 
     def _answered(self, check: DirectoryCheck, answer: DirectoryAnswer, now_ms: int) -> LoggedIn | LoginRefused:
-        """Judge a login by what the directory says."""
+        """Complete a login with the directory's response."""
         request = check.request
         if answer.failure:
             reason = "the directory of users does not answer"
@@ -316,7 +308,7 @@ class Gate:
     def _guest(
         self, user: str, guest: GuestLogin, request: LoginRequest, ends_ms: int | None = None
     ) -> LoggedIn | LoginRefused:
-        """Let somebody in who does not stand in the file, if there is such a role."""
+        """Admit a user who is not in the users file, if the name is valid and the role exists."""
         if not _is_name(user):
             return _wrong(f"{user[:64]!r} cannot be the name of a user")
         if guest.role not in self._document.roles:
@@ -329,7 +321,7 @@ class Gate:
     def _admitted(
         self, user: str, request: LoginRequest, ends_ms: int | None = None, guest: GuestLogin | None = None
     ) -> LoggedIn | LoginRefused:
-        """Let a user in whose login is right, if the client id is one of its own."""
+        """Admit an authenticated user, if the requested client id belongs to that user."""
         client_id = user + request.client_id if request.client_id.startswith("/") else request.client_id
         if owner_of(client_id) != user:
             reason = f"user {user!r} may use the client ids {user!r} and '{user}/...'"
@@ -354,7 +346,7 @@ class Gate:
 
 
 def owner_of(client_id: str) -> str:
-    """Return the user whose client id this is, where there are users."""
+    """Return the name of the user who owns this client id."""
     return client_id.partition("/")[0]
 
 
@@ -367,7 +359,7 @@ def _is_name(name: str) -> bool:
 
 
 def _token_judge(document: UsersDocument) -> tuple[TokenJudge | None, str]:
-    """Return the validator of tokens, or None and the reason why there is none."""
+    """Return the token validator, or None and the reason why tokens cannot be validated."""
     if document.tokens is None:
         return None, "this cluster takes no tokens"
     try:
@@ -377,7 +369,7 @@ def _token_judge(document: UsersDocument) -> tuple[TokenJudge | None, str]:
 
 
 def _terms_digest(document: UsersDocument, source: str) -> bytes:
-    """Return a digest of the settings under which guests log in. Other keys, or `tokens.roles`, end no login."""
+    """Hash the settings whose change invalidates guest logins. Signing keys and `tokens.roles` are excluded."""
     terms: object = document.hook
     if source == "tokens":
         terms = document.tokens and msgspec.structs.replace(document.tokens, keys="", roles={})
@@ -385,7 +377,7 @@ def _terms_digest(document: UsersDocument, source: str) -> bytes:
 
 
 def _remember(memory: dict[Any, Any], key: object, value: object, most: int = REMEMBERED_MAX) -> None:
-    """Put the newest behind all others, and forget the oldest if there are too many."""
+    """Insert an entry into a bounded cache, evicting the oldest entry if the cache is full."""
     memory.pop(key, None)
     memory[key] = value
     if len(memory) > most:
@@ -393,10 +385,10 @@ def _remember(memory: dict[Any, Any], key: object, value: object, most: int = RE
 
 
 def _same(one: Role | None, other: Role | None) -> bool:
-    return one == other and encode(one) == encode(other)  # to Python 1 and true are equal
+    return one == other and encode(one) == encode(other)  # compare the encodings too, because 1 == True
 
 
 def _secrets(user: User, now_ms: int) -> tuple[StoredSecret, ...]:
-    """Return the secrets of a user whose time is not over."""
+    """Return the user's unexpired secrets."""
     secrets = map(parse_secret, user.secrets)
     return tuple(secret for secret in secrets if secret.until_ms is None or now_ms < secret.until_ms)

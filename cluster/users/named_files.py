@@ -1,7 +1,7 @@
-"""The files that the users' file names: the keys of a token issuer, and the authorities of a directory.
+"""Fallback for the files that the users file refers to: token signing keys and the directory's CA certificates.
 
-Other programs write them, and a failed download leaves one empty. That must not keep an operator from disabling a user,
-nor the cluster from starting. So the last good text of each file can take its place.
+Other programs write these files, and a failed download can leave one empty. That must not stop an operator from
+disabling a user or the cluster from starting, so the last good contents are used instead.
 """
 
 from __future__ import annotations
@@ -12,20 +12,18 @@ from cluster.errors import ConfigError
 
 
 class DamagedFileError(ConfigError):
-    """A named file is missing, or has nothing usable."""
+    """A file that the users file refers to is missing or has no usable content."""
 
 
 @dataclass(slots=True)
 class NamedFiles:
-    """What one reading of the users' file knows and finds out about the files that it names.
-
-    last_good: texts by issuer or directory URL, so that one's keys are never used for another; updated by the reading.
-    is_strict: a damaged file without a last good text is an error. Otherwise it only keeps its guests out.
-    paths:     the files that were read, or missing.
-    damage:    a message for each damaged file.
-    """
+    """The inputs and results of loading the files that the users file refers to."""
 
     last_good: dict[str, str] = field(default_factory=dict)
+    """The last good contents, keyed by issuer or directory URL so that they are never mixed up. Loading updates it."""
     is_strict: bool = True
+    """Whether a damaged file without a fallback is an error. Otherwise it only disables its login method."""
     paths: list[str] = field(default_factory=list)
+    """All referenced paths, including missing ones."""
     damage: list[str] = field(default_factory=list)
+    """An error message for each damaged file."""

@@ -1,12 +1,12 @@
-"""Makes an MQTT payload and its user properties agree with the publisher's role.
+"""Find and overwrite attribute values in an MQTT JSON payload, so that it agrees with the publisher's role.
 
-Subscribers read the payload, and permissions see only the attributes that were taken from it. The two differ where a
-payload has a name twice, as a list, outside the `root` of a payload rule, or beyond the limits of a publication, and
-where the subscriber's JSON parser accepts more than the broker's. So `stated_values` finds every value that a payload
-gives for a name, as a lenient parser would read it, and `with_values` replaces them all.
+Subscribers read the payload, but permissions see only the attributes extracted from it. The two can differ if a name
+occurs twice, in a list, outside a payload rule's `root`, or beyond the publication limits, or if the subscriber's JSON
+parser is more lenient than the broker's. `stated_values` therefore finds every value that a lenient parser could read
+for a name, and `with_values` replaces them all.
 
-A name is looked for in the outermost object and in each object down to the root, with dots for nested objects. The same
-name in any other nested object is a different attribute.
+Names are searched in the top-level object and in each object on the path to the root, with dots for nested objects. The
+same name in any other nested object is a different attribute.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 from cluster.errors import NotPermittedError
 
 Root = tuple[str, ...]
-"""The keys that lead to the part of a payload that has the readings."""
+"""The path of keys to the part of a payload that contains the readings."""
 
 _Members = dict[str, msgspec.Raw]
 
@@ -33,10 +33,10 @@ _BEFORE_JSON = " \t\r\n\ufeff"
 
 
 def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str]) -> dict[str, list[Any]]:
-    """Return all values that a JSON object, or a list of objects, gives for these names; an object is a tuple.
+    """Return every value of these names in a JSON object or list of objects. Nested objects are returned as tuples.
 
     Raises:
-        NotPermittedError: The payload is malformed JSON that may give such a value.
+        NotPermittedError: The payload is malformed JSON that may contain one of the names.
     """
     text = payload.decode(json.detect_encoding(payload), "replace").lstrip(_BEFORE_JSON)
     if not text.startswith(("{", "[")):
@@ -82,13 +82,13 @@ def _values_of(pairs: tuple[tuple[str, Any], ...], name: str) -> Iterator[Any]:
 def with_values(
     payload: bytes, roots: Collection[Root], values: Mapping[str, Any], *, is_contradicted: bool
 ) -> bytes | None:
-    """Return a JSON object that has these values, outermost and at each root; None for any other payload.
+    """Write these values into a JSON object, at the top level and at each root. Return None for other payloads.
 
     All other values keep their bytes and their order.
 
     Args:
-        is_contradicted: The payload gives another value for one of the names. If not, and without a root, missing
-            values are appended, and the payload keeps its white space too.
+        is_contradicted: Whether the payload has a different value for one of the names. If it has none and there is no
+            root, missing values are appended and whitespace is preserved.
     """
     members = _members(payload)
     if members is None:
@@ -103,7 +103,7 @@ def with_values(
 
 
 def _members(text: bytes | msgspec.Raw) -> _Members | None:
-    """Return the members of a JSON object, of duplicates the last; None for anything else."""
+    """Parse the members of a JSON object (the last duplicate wins), or return None if it is not an object."""
     try:
         return _decode_members(text)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -111,7 +111,7 @@ def _members(text: bytes | msgspec.Raw) -> _Members | None:
 
 
 def _write(members: _Members, roots: Collection[Root], values: Mapping[str, Any], *, adds: bool) -> None:
-    """Replace the values in an object and on the way to each root. adds: those that this object lacks are added."""
+    """Overwrite the values in an object and on the path to each root. With `adds`, also add missing ones here."""
     for first, *rest in filter(None, roots):
         if first in members and (inner := _members(members[first])) is not None:
             _write(inner, (tuple(rest),), values, adds=not rest)
@@ -122,7 +122,7 @@ def _write(members: _Members, roots: Collection[Root], values: Mapping[str, Any]
 
 
 def _replace(members: _Members, name: str, value: Any) -> bool:
-    """Replace each value that an object gives for a name; return whether there was any."""
+    """Overwrite every value of a possibly dotted name in an object, and return whether any was found."""
     found = name in members
     if found:
         members[name] = msgspec.Raw(_encode(value))

@@ -1,12 +1,10 @@
-"""What one user may publish and receive.
+"""One user's permission to publish, receive and define conditions.
 
-Receiving: the permission and each subscription become one filter. They are joined as trees, under one `and` that is
-asked for *true*, so nothing that a subscription says can widen it.
+The role's `receive` filter is combined with each subscription by an `and` of the two syntax trees, so no subscription
+text can widen it. `publishing_rights.py` enforces the publishing side.
 
-Publishing: see `publishing_rights.py`.
-
-Results of conditions: a user with a filter as its permission gets those of conditions that see exactly what it may
-receive, and those that `result_grants.py` describes.
+A user with a `receive` filter gets the results of conditions that run under exactly the same filter, and those that
+`result_grants.py` allows.
 """
 
 from __future__ import annotations
@@ -40,16 +38,16 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Permission:
-    """The permission of one user. Equal ones allow the same to the same user.
+    """A role applied to one user. `user` and `role` are empty in a cluster without users.
 
-    user, role:            "" where there are no users.
-    limits:                of the role.
-    receives, publishes:   `all`, `none` or a filter's text, for people.
-    defines:               which conditions the user may define: `none`, `own` or `all`.
-    names_conditions:      the role's `receive` asks for the attribute `condition`.
-    results:               which results of conditions it grants.
-    unrestricted_receive:  the user may receive everything.
-    unrestricted_publish:  the user may publish everything, and nothing is written into it.
+    Attributes:
+        receives: `all`, `none` or the text of the user's receive filter.
+        publishes: `all`, `none` or the text of the user's publish filter.
+        defines: Which conditions the user may define: `none`, `own` or `all`.
+        names_conditions: Whether the role's `receive` tests the attribute `condition`.
+        results: The condition results that the role grants.
+        unrestricted_receive: Whether the user may receive everything.
+        unrestricted_publish: Whether the user may publish everything, and the role sets no attributes.
     """
 
     __slots__ = (
@@ -59,11 +57,11 @@ class Permission:
     )
 
     def __init__(self, user: str, role: str, given: Role) -> None:
-        """given: the role, which was checked when its file was read."""
+        """Apply the already validated role `given` to the user."""
         self.user = user
         self.role = role
         self.limits = given.limits
-        self._given = _encode(given)  # in which 1 and true differ, as they do not to Python
+        self._given = _encode(given)  # for comparisons that distinguish 1 from True
         self._receive_tree, self._receive, self.receives = _of_user(given.receive, user)
         _, publish, self.publishes = _of_user(given.publish, user)
         values = {name: filled_value(value, user) for name, value in given.set.items()}
@@ -76,16 +74,19 @@ class Permission:
         self.unrestricted_publish = publish == EVERYWHERE and not values
 
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
-        """Return the cluster's limits for a filter, lowered to those of the role."""
+        """Return the cluster's filter limits, lowered to those of the role."""
         if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
             return msgspec.structs.replace(limits, conjunctions=self.limits.conjunctions)
         return limits
 
     def joined(self, tree: Tree | None, limits: FilterLimits) -> NormalForm:
-        """Return the normal form of what a subscription gets: what both its filter and the permission let through.
+        """Return the normal form of a subscription's filter combined with the user's receive permission.
 
-        tree: of a filter within its limits; None for all that the user may receive.
-        Raises: FilterError, which names the permission if the filter alone would do.
+        Args:
+            tree: The subscription's filter, or None for everything that the user may receive.
+
+        Raises:
+            FilterError: The combination can never match or exceeds a limit.
         """
         wanted = EVERYTHING if tree is None else tree
         limits = self.filter_limits(limits)
@@ -104,12 +105,12 @@ class Permission:
                 raise FilterNotPermittedError(f"never true: this user receives only {self.receives}") from error
             raise FilterError(f"{error.reason}, together with this user's permission", limit=error.limit) from error
         if asks_for_results and self.results.form:
-            with suppress(FilterError):  # a filter that only just fits the limits does without the notices
+            with suppress(FilterError):  # omit the restart notices if they would exceed the filter limits
                 return normal_form(all_of((any_of((permitted, NOTICES)), wanted)), limits)
         return form
 
     def admits(self, payload: bytes) -> bool:
-        """Tell whether the user may receive this publication."""
+        """Return whether the user may receive this encoded publication."""
         if self.unrestricted_receive:
             return True
         try:
@@ -123,43 +124,45 @@ class Permission:
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
     def result_grant(self) -> tuple[str, bytes] | None:
-        """Return the scope whose results the user gets, and the normal form of other granted ones; None for all."""
+        """Return the user's condition scope and the encoded filter of other granted results. None grants all
+        results.
+        """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
     def may_define(self, name: str) -> bool:
-        """Tell whether the user may define, replace and remove the condition of this name."""
+        """Return whether the user may define, replace and remove the condition with this name."""
         return self.defines == ALL or (self.defines == "own" and name.startswith(f"{self.user}/"))
 
     def check_defines(self, name: str) -> None:
-        """Raise RefusedError unless the user may define the condition of this name."""
+        """Raise RefusedError unless the user may define the condition with this name."""
         if not self.may_define(name):
             which = f"only conditions named '{self.user}/...'" if self.defines == "own" else "no conditions"
             raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)
 
     def published(self, payload: bytes, payloads: PayloadReader = _WITHOUT_RULES, *, is_mqtt: bool = False) -> bytes:
-        """Return a publication of the user as others get it, with what the role sets.
+        """Authorise an encoded publication, and return it with the role's `set` attributes applied.
 
-        Other values stay as they are to the byte. Some malformed publications pass, which the matchers refuse.
+        Other values keep their exact bytes. Some malformed publications pass, and the matchers reject them later.
 
         Args:
-            payloads: Has the cluster's payload rules and the limits of a publication.
-            is_mqtt: The broker has made the publication of an MQTT message. No other may carry a payload.
+            payloads: Provides the cluster's MQTT payload rules and publication limits.
+            is_mqtt: Whether the publication came from an MQTT message. Only those may carry a raw payload.
 
         Raises:
-            NotPermittedError: The role does not allow it.
+            NotPermittedError: The role does not allow the publication.
         """
         return payload if self.unrestricted_publish else self._rights.published(payload, payloads, is_mqtt=is_mqtt)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
-        """Return the replacing key that is used in place of a client's, so that it takes no other user's topic.
+        """Rewrite a client's replacing key so that it cannot overwrite another user's retained topic.
 
-        Where the role sets the topic, that is the key of all that is retained by MQTT. Where it sets or restricts the
-        topic, a key of the SDK that is none of the user's topics becomes `#USER/KEY`.
+        If the role sets the topic, that topic is the key of all the user's retained MQTT messages. If the role sets or
+        restricts the topic, an SDK key that is not one of the user's topics becomes `#USER/KEY`.
         """
         return self._rights.key(key, is_mqtt=is_mqtt)
 
     def may_replace(self, payload: bytes) -> bool:
-        """Return whether this publication, as others get it, could be one of the user's."""
+        """Return whether the user could have published this retained publication, and may therefore replace it."""
         return self.unrestricted_publish or self._rights.may_replace(payload)
 
     def __eq__(self, other: object) -> bool:
@@ -175,10 +178,10 @@ class Permission:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return a warning for each role that grants a condition's results without its restriction of readings."""
+    """Return a warning for each role that grants a condition's results without the restriction it puts on readings."""
     warnings = []
     for name, role in roles.items():
-        # The placeholder stays in the names of conditions, which are then each user's own.
+        # Skip condition names that contain the placeholder, because those conditions are each user's own.
         granted = [one for one in unrestricted_grants(_of_user(role.receive, USER)[1]) if USER not in one]
         if granted:
             first = literal_text(granted[0])
@@ -191,7 +194,7 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
 
 
 def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
-    """Return the tree, normal form and text of a role's filter for one user; None and no conjunction for nothing."""
+    """Return the (tree, normal form, text) of a role's filter for one user. The tree is None if nothing matches."""
     template = tree_of(text)
     if template is None:
         return None, _NOWHERE, NONE
@@ -199,9 +202,9 @@ def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
     try:
         form = normal_form(tree, DEFAULT_LIMITS)
     except FilterError:
-        return None, _NOWHERE, NONE  # it is true for other names alone
+        return None, _NOWHERE, NONE  # the filter can never match for this user name
     return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
 EVERYTHING_ALLOWED: Final = Permission("", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all"))
-"""Of everybody where there are no users."""
+"""The permission of every client in a cluster without users."""

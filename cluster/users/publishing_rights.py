@@ -1,15 +1,15 @@
-"""What one user may publish: the `set` and `publish` of its role, applied to all that a subscriber gets.
+"""Enforce a role's `set` and `publish` on every part of a publication that a subscriber can see.
 
-    attributes        `set` is written over the client's own, then the filter is evaluated. The result is packed again,
-                      as the client's map might name an attribute twice: no reader may find the overwritten value.
-    a JSON object     gets the values of `set` and keeps its shape (`payload_binding.py`).
-    other payloads    stay as they are, and the values of `set` become user properties.
-    user properties   of the client are removed if `set` has their name.
-    the filter        must also hold for the other values that the payload or a user property gives for its attributes.
-    the topic         must agree with the attributes, where a payload rule reads one of the role's from its levels.
-    the replacing key is one of the user's topics, or else private to the user, where the role restricts topics.
+    attributes        `set` overwrites the client's values, then the filter is evaluated. The map is re-encoded, so
+                      that a duplicate key cannot preserve an overwritten value.
+    JSON payloads     receive the values of `set` and keep their structure (`payload_binding.py`).
+    other payloads    stay unchanged, and the values of `set` are added as user properties.
+    user properties   are removed if `set` has the same name.
+    the filter        must also match every other value that the payload or a user property has for its attributes.
+    the topic         must agree with the role's attributes if a payload rule extracts them from topic levels.
+    the replacing key must be one of the user's topics, or is made private to the user, if the role restricts topics.
 
-What contradicts the role and cannot be rewritten is refused.
+A publication that violates the role and cannot be rewritten is refused.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 READINGS_MAX: Final = 256
-"""Maximum number of combinations of a payload's differing values for which the filter is evaluated."""
+"""Maximum combinations of a payload's conflicting values for which the filter is evaluated."""
 
 _TOPIC: Final = "topic"
 
@@ -45,18 +45,18 @@ _decode_raw = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class PublishingRights:
-    """The publishing half of a user's permission."""
+    """Enforces the publishing side of a user's permission."""
 
     __slots__ = ("_form", "_packed", "_set", "_tested", "_text", "_topic", "_topic_form", "_user", "_written")
 
     def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any]) -> None:
-        """form, text: of the role's filter. values: what the role sets. All with the user's name filled in."""
+        """Take the role's publish filter (`form`, `text`) and `set` values, with the user's name substituted."""
         self._user = user
         self._form = form
         self._text = text
         self._set = values
         self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}
-        # The topic is not a part of the payload.
+        # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
         self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None
@@ -65,7 +65,7 @@ class PublishingRights:
         )
 
     def published(self, publication: bytes, payloads: PayloadReader, *, is_mqtt: bool) -> bytes:
-        """Return a publication as subscribers get it; see `Permission.published`."""
+        """Authorise and rewrite a publication; see `Permission.published`."""
         if not self._form:
             raise NotPermittedError("permission: this user publishes nothing")
         try:
@@ -92,7 +92,7 @@ class PublishingRights:
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
     def _bind(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, str]:
-        """Apply the role to the attributes of an MQTT message, in place; return the attributes that carry it."""
+        """Apply the role to an MQTT message. Update `values` in place, and return the encoded content attributes."""
         meaning = payloads.meaning(str(values.get(_TOPIC, "")))
         roots = {meaning.root, payloads.meaning(self._topic).root if self._topic else meaning.root}
         names = [*self._written, *self._tested]
@@ -103,7 +103,7 @@ class PublishingRights:
             content = self._with_set(content, roots, stated)
             objects = tuple(f"{name}." for name in self._written if tuple in map(type, stated.get(name, ())))
             for name in [name for name in values if name.startswith(objects)] if objects else ():
-                del values[name]  # it was a part of an object that `set` has replaced
+                del values[name]  # it belonged to a nested object that `set` has replaced
         values |= self._set
         carried = content_attributes(content, payloads.string_bytes)
         excess = len(carried) + len(values) - payloads.attributes_max
@@ -129,7 +129,7 @@ class PublishingRights:
         return msgspec.structs.replace(content, payload=payload, user_property=properties)
 
     def _check_readings(self, values: dict[str, Any], stated: dict[str, list[Any]], content: Content) -> None:
-        """Refuse a message if the filter fails for any way to read it."""
+        """Refuse the message unless the filter matches every combination of its conflicting values."""
         choices: dict[str, list[Any]] = {}
         for name in self._tested:
             own = [values[name]] if name in values else []
@@ -156,25 +156,25 @@ class PublishingRights:
                     raise NotPermittedError(f"permission: the topic has another {name} than the publication")
 
     def key(self, key: str, *, is_mqtt: bool) -> str:
-        """Return the replacing key that is used in place of a client's; see `Permission.replacing_key`."""
+        """Rewrite a client's replacing key; see `Permission.replacing_key`."""
         if self._topic is not None:
             own = retained_key(self._topic)
             if is_mqtt or key == own:
                 return own
         elif is_mqtt or self._is_own_topic(key):
             return key
-        # No topic has a `#`. The topic would do as the key, but then all keys of one topic would replace each other.
+        # Topics cannot contain `#`, so this key is private. Using the topic would merge all the user's keys into one.
         return retained_key(f"#{self._user}/{key}") if key else ""
 
     def _is_own_topic(self, key: str) -> bool:
         if _TOPIC in self._set or () in self._topic_form or not self._topic_form:
-            return True  # the role is not about topics
+            return True  # the role does not restrict topics
         if key.startswith((DIGEST_PREFIX, "#")):
             return False
         return any(conjunction_holds(atoms, {_TOPIC: key}) for atoms in self._topic_form)
 
     def may_replace(self, publication: bytes) -> bool:
-        """Return whether this publication, as others get it, could be one of the user's."""
+        """Return whether the user could have published this retained publication, and may therefore replace it."""
         try:
             written = _decode_raw(publication)
             own = all(bytes(written.get(name, b"")) == bytes(value) for name, value in self._packed.items())
@@ -184,7 +184,7 @@ class PublishingRights:
 
 
 def _same(one: Any, other: Any) -> bool:
-    return type(one) is type(other) and one == other  # to Python, 1 and true are equal
+    return type(one) is type(other) and one == other  # compare types too, because 1 == True
 
 
 def _attributes_of(form: NormalForm) -> set[str]:

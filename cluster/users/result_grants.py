@@ -1,17 +1,17 @@
-"""Which results of conditions a role's `receive` grants.
+"""Decide which condition results a role's `receive` filter grants.
 
-A result derives from many readings, so matching the filter is not enough: the mean of a whole city may carry the
-district of its last reading. An alternative (a conjunction) of the filter grants a result that it matches in two cases:
+A result derives from many readings, so matching the filter is not enough: a city-wide mean may carry the district of
+its last reading. A conjunction of the filter grants a matching result in two cases:
 
-    by name   it tests `condition` with `==`, `in` or `starts_with`. Any other test, such as `condition != 'faulty'`, is
-              taken to be about an ordinary attribute of readings
-    by key    the condition has a separate state for every attribute that the alternative tests. Then all readings
-              behind the result have the result's values for these, and the alternative grants each of them
+    by name   It tests `condition` with `==`, `in` or `starts_with`. Other tests, such as `condition != 'faulty'`, are
+              assumed to refer to an ordinary attribute of readings.
+    by key    The condition keeps separate state for every attribute that the conjunction tests. All readings behind
+              the result then share the result's values for these attributes, so each of them is granted.
 
-The proof for the second case travels in the result (`PER_ATTRIBUTE`) instead of being looked up in the definition,
-which may have been replaced while the result was queued. Whoever may get a condition's results also gets its
-`restarted` and `ended`, or it would go on trusting an alarm that the cluster has discarded; `ResultWriter` makes an
-exception for the conditions of users who are restricted by the same attribute.
+The key attributes travel in the result (`PER_ATTRIBUTE`), because the definition may be replaced while the result is
+queued. A user who may receive a condition's results also receives its `restarted` and `ended` notices, or would keep
+trusting an alarm that the cluster has discarded. `ResultWriter` makes an exception for the conditions of users who are
+restricted by the same attribute.
 """
 
 from __future__ import annotations
@@ -47,28 +47,25 @@ from cluster.wire.results import (
 )
 
 NOTICES: Final = all_of((member_of("what", STATE_NOTICES), kind_test(SCOPE_ATTRIBUTE, "string")))
-"""What the matchers have to find beside the role's filter, as a notice has none of the attributes that it tests."""
+"""Matches `restarted` and `ended` notices, which lack the attributes that a role's filter tests."""
 NAMED_MAX: Final = 3
-"""Conditions that one warning explains."""
+"""Maximum number of conditions explained in one warning."""
 
 _FACTS: Final = reserved_names("")
 _IS_NOTICE: Final = OneOf("what", STATE_NOTICES)
 
 
 class ResultGrants:
-    """The results that one `receive` grants.
-
-    form: matches exactly these results, but not for the index: its atoms are neither sorted nor merged.
-    """
+    """The condition results that one `receive` filter grants, given as its normal form and its text."""
 
     __slots__ = ("_by_key", "_by_name", "_receives", "form")
 
     def __init__(self, receive: NormalForm, receives: str) -> None:
-        """receives: the text of `receive`."""
         self._receives = receives
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
         form: list[Conjunction] = []
+        """Matches exactly the granted results. It cannot be indexed, because its atoms are not sorted or merged."""
         for atoms in self._by_name:
             form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _FACTS), _IS_NOTICE)]
         for atoms in self._by_key:
@@ -77,7 +74,7 @@ class ResultGrants:
         self.form: NormalForm = tuple(form)
 
     def covers(self, definition: Definition) -> bool:
-        """Return whether results of the condition can be granted."""
+        """Return whether the role can be granted any results of this condition."""
         if definition.receives == self._receives:
             return True
         per = per_attributes(definition)
@@ -86,9 +83,9 @@ class ResultGrants:
         )
 
     def warning(self, form: NormalForm, definitions: Mapping[str, Definition]) -> str:
-        """Return why a subscription gets no results of conditions that it asks for, and what helps; else "".
+        """Explain why a subscription will not receive condition results that it asks for, or return "".
 
-        form: the subscription's normal form. Only conditions that it names itself are named.
+        The warning names only conditions that the subscription's normal form `form` names itself.
         """
         names = asked_names(form)
         withheld = [definitions[name] for name in names if name in definitions and not self.covers(definitions[name])]
@@ -118,20 +115,20 @@ class ResultGrants:
 
 
 def with_condition(name: str, restriction: str = "RESTRICTION") -> str:
-    """Return a `receive` that grants a condition within the role's restriction. name: as a literal."""
+    """Return a `receive` filter that grants a condition within the role's restriction. `name` is a quoted literal."""
     return f"({restriction}) and (missing condition or condition == {name})"
 
 
 def asked_names(form: NormalForm) -> list[str]:
-    """Return the values that a normal form asks for in `condition`, by `==` or `in`."""
+    """Return the condition names that a normal form tests with `==` or `in`."""
     atoms = (atom for atoms in form for atom in _on_name(atoms) if isinstance(atom, OneOf) and not atom.negated)
     return list(dict.fromkeys(value for atom in atoms for value in atom.values if isinstance(value, str)))
 
 
 def unrestricted_grants(receive: NormalForm) -> list[str]:
-    """Return the names, or their beginnings, of conditions that a role grants without the restriction of its readings.
+    """Return the condition names and name prefixes that a role grants without the restriction it puts on readings.
 
-    A test of `condition_scope` in the same alternative marks the grant as intended.
+    A test of `condition_scope` in the same conjunction marks the grant as intentional.
     """
     by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
     restrictions = [_tested(atoms) - _FACTS for atoms in receive if atoms not in by_name]
@@ -151,7 +148,7 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 
 
 def _can_be_key(atoms: Conjunction) -> bool:
-    """Return whether a key can satisfy the atoms: its values are never absent or null, and never the facts."""
+    """Return whether the conjunction can grant results by key. Key attributes are never absent, null or reserved."""
     tested = _tested(atoms)
     needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
     return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)

@@ -1,7 +1,7 @@
-"""A role's filters, in which `{user}` stands for the name of whoever has the role.
+"""Role filters in which the placeholder `{user}` is replaced by the user's name.
 
-The name takes its place in the values of the parsed filter, never in its text, so that no name can change what the
-filter asks for. It is refused where it would mean something else than itself: in `like`, a `_` is any character.
+The name is substituted into the values of the parsed filter and never into its text, which prevents injection. The
+placeholder is not allowed in `like`, where an `_` in a name would be a wildcard.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ USER: Final = "{user}"
 ALL: Final = "all"
 NONE: Final = "none"
 CONJUNCTIONS: Final = 16
-"""In the normal form of a role's filter, by which the size of each subscription's is multiplied."""
+"""Maximum conjunctions in a role's filter, which multiply those of each subscription."""
 _LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, conjunctions=CONJUNCTIONS)
 
 T = TypeVar("T")
 
 
 def tree_of(text: str) -> Tree | None:
-    """Return the tree of `all`, of a filter, or of `none`, which is None. Raises FilterError."""
+    """Parse a role's filter, `all` or `none`. Return None for `none`. Raises FilterError."""
     word = text.strip().lower()
     if word == NONE:
         return None
@@ -35,7 +35,7 @@ def tree_of(text: str) -> Tree | None:
 
 
 def check(text: str) -> None:
-    """Refuse what a role cannot have as its filter: malformed, never true, or too large. Raises FilterError."""
+    """Raise FilterError if a role's filter is malformed, can never match, or is too large."""
     tree = tree_of(text)
     if tree is None:
         return
@@ -50,11 +50,11 @@ def check(text: str) -> None:
     except FilterError as error:
         if error.limit is not None or somebody == tree:
             raise
-        # It is true for some names and not for others.
+        # Otherwise the filter may still match for other user names.
 
 
 def filled(tree: Tree, user: str) -> Tree:
-    """Return the tree with the user's name in place of `{user}`."""
+    """Return the filter tree with `{user}` replaced by the user's name."""
     if isinstance(tree, And | Or):
         return type(tree)(tuple(filled(operand, user) for operand in tree.operands))
     if isinstance(tree, Not | IsNotTrue):
@@ -69,5 +69,5 @@ def filled(tree: Tree, user: str) -> Tree:
 
 
 def filled_value(value: T, user: str) -> T:
-    """Return a text with the user's name in place of `{user}`; any other value as it is."""
+    """Replace `{user}` in a string. Return other values unchanged."""
     return value.replace(USER, user) if isinstance(value, str) else value  # type: ignore[return-value]

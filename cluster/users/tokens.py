@@ -1,7 +1,7 @@
-"""Judges tokens (JWT) of an existing directory, which clients send in place of a secret.
+"""Validate the JSON Web Tokens that clients send instead of a secret.
 
-PyJWT checks the signature, the issuer and the audience, with the algorithms and keys that the file names and never with
-those that the token names. The times are checked here, by the clock that the caller has.
+PyJWT verifies the signature, issuer and audience, using only the algorithms and keys from the users file. Expiry is
+checked here, against the time that the caller passes in.
 """
 
 from __future__ import annotations
@@ -17,24 +17,25 @@ from cluster.errors import ConfigError
 from cluster.users.named_files import DamagedFileError
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
-"""Those with a public key. Whoever could check a token by a shared one could also make it."""
+"""Only asymmetric algorithms are allowed, because anyone who can verify with a shared key can also forge tokens."""
 KINDS: Final = {"RS": "RSA", "PS": "RSA", "ES": "EC", "Ed": "OKP"}
-"""By the first letters of an algorithm, the type of its keys."""
+"""The JWK key type for each algorithm prefix."""
 SLACK_S: Final = 30
-"""How far the issuer's clock may be ahead."""
+"""The tolerated clock skew when the issuer's clock is ahead."""
 
 
 class Tokens(Settings, frozen=True, omit_defaults=True):
-    """Whose tokens are accepted in place of a secret.
+    """The issuer whose tokens (JWT) are accepted instead of a secret.
 
-    issuer: As it stands in the tokens, to the letter.
-    audience: Likewise; it says that a token is for this broker.
-    keys: A file with the issuer's public keys (JWKS), relative to this file.
-    algorithms: With which a token may be signed.
-    user: The claim with the user's name.
-    role: The claim with the name of the role, or a list with one; `realm_access.roles` is a claim within a claim.
-    roles: Maps values of that claim, such as groups, to roles; the first entry that a token has counts. Without a
-        match, the claim must name exactly one role.
+    issuer: The exact `iss` claim that tokens must have.
+    audience: The exact `aud` claim that tokens must have, which identifies this broker.
+    keys: A file with the issuer's public keys (JWKS), relative to the users file.
+    algorithms: The accepted signature algorithms.
+    user: The claim that contains the user name.
+    role: The claim that contains the role name, alone or in a list. Use dots for nested claims, as in
+    `realm_access.roles`.
+    roles: Maps values of that claim, such as groups, to roles. The first entry found in the token applies. Without a
+    match, the claim must name exactly one role.
     """
 
     issuer: str
@@ -47,19 +48,17 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
 
 
 class TokenHolder(NamedTuple):
-    """What a valid token says.
-
-    roles:   the role that `Tokens.roles` maps it to, else the values of the claim for the role.
-    ends_ms: milliseconds since 1970.
-    """
+    """The identity in a valid token."""
 
     user: str
     roles: tuple[str, ...]
+    """The role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim."""
     ends_ms: int
+    """The expiry time in Unix milliseconds."""
 
 
 class TokenError(Exception):
-    """A token that is not accepted. is_over: all is right with it but its time."""
+    """A token is invalid. `is_over` is true if its only fault is that it has expired."""
 
     def __init__(self, reason: str, *, is_over: bool = False) -> None:
         super().__init__(reason)
@@ -67,10 +66,10 @@ class TokenError(Exception):
 
 
 class TokenJudge:
-    """Judges tokens by these settings, in which `keys` is the text of the file."""
+    """Validates tokens. In its settings, `keys` must hold the JWKS text instead of a path."""
 
     def __init__(self, settings: Tokens) -> None:
-        """Raises ConfigError for settings by which no token could be accepted, or without PyJWT."""
+        """Load the keys. Raises ConfigError if PyJWT is missing or the settings cannot accept any token."""
         try:
             import jwt
         except ImportError:
@@ -85,7 +84,7 @@ class TokenJudge:
             raise DamagedFileError(f"keys: none of them is a public key for {' or '.join(settings.algorithms)}")
 
     def _usable(self, text: str) -> list[Any]:
-        """Return the keys for signatures, each with one algorithm."""
+        """Return the usable signing keys of a JWKS, with one entry per key and algorithm."""
         try:
             entries = json.loads(text)["keys"]
         except (ValueError, KeyError, TypeError, RecursionError):
@@ -100,15 +99,15 @@ class TokenJudge:
                 if entry.get("kty") == KINDS[algorithm[:2]] and entry.get("alg", algorithm) == algorithm:
                     try:
                         found.append(self._jwt.PyJWK(entry, algorithm))
-                    except Exception:  # PyJWT lets the errors of base64 and of cryptography through
-                        continue  # it is damaged, or its curve is not that of the algorithm
+                    except Exception:  # PyJWT does not wrap errors from base64 and cryptography
+                        continue  # the key is malformed, or its curve does not fit the algorithm
         return found
 
     def judge(self, token: str, now_ms: int) -> TokenHolder:
-        """Return whose token it is. now_ms: milliseconds since 1970. Cost: about 0.1 ms. Raises TokenError."""
+        """Validate a token at `now_ms` (Unix milliseconds), in about 0.1 ms. Raises TokenError if it is invalid."""
         try:
             claims = self._claims(token)
-        except Exception as error:  # a stranger's bytes in a library: whatever it raises, the token is not valid
+        except Exception as error:  # untrusted input, so any exception means an invalid token
             raise TokenError(f"the token is not valid: {error}") from error
         now_s = now_ms / 1000
         for name in ("nbf", "iat"):
@@ -125,7 +124,7 @@ class TokenJudge:
         return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000))
 
     def _claims(self, token: str) -> dict[str, Any]:
-        """Return what a token says that one of the keys has signed. Raises PyJWTError."""
+        """Verify the token's signature, issuer and audience, and return its claims. Raises PyJWTError."""
         header = self._jwt.get_unverified_header(token)
         algorithm, named = header.get("alg"), header.get("kid")
         failure: Exception = self._jwt.InvalidKeyError("no key in the file has its algorithm and its key id")
@@ -154,7 +153,7 @@ class TokenJudge:
 
 
 def _seconds(claims: dict[str, Any], name: str) -> float:
-    """Return a moment that a token says, seconds since 1970. Raises TokenError."""
+    """Return a timestamp claim in Unix seconds. Raises TokenError if it is not a valid time."""
     value = claims[name]
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value) or abs(value) > 1e12:
         raise TokenError(f"the token is not valid: its {name} is no time")
@@ -162,7 +161,7 @@ def _seconds(claims: dict[str, Any], name: str) -> float:
 
 
 def _words(claims: dict[str, Any], name: str) -> tuple[str, ...]:
-    """Return the text, or the texts, of a claim. Names of claims may have dots of their own."""
+    """Return a claim's string values. A dotted name is tried literally first, then as a path to a nested claim."""
     value = claims.get(name)
     if value is None:
         value = claims

@@ -1,4 +1,4 @@
-"""What a user uses of the cluster at the moment, as `kittiwake user list` shows it."""
+"""A user's current resource usage, as shown by `kittiwake user list`."""
 
 from __future__ import annotations
 
@@ -6,17 +6,18 @@ import msgspec
 
 
 class Usage(msgspec.Struct):
-    """Sums over the clients of one user. held_by: the limits that it has reached, named as in its role."""
+    """Totals over all clients of one user."""
 
     connections: int = 0
     subscriptions: int = 0
     publications_per_s: float = 0.0
     notifications_per_s: float = 0.0
     held_by: set[str] = msgspec.field(default_factory=set)
+    """The names of the role's limits that the user has reached."""
     filter_bytes: int = 0
 
     def add(self, other: Usage) -> None:
-        """Count further clients of the same user."""
+        """Add the usage of more clients of the same user."""
         self.connections += other.connections
         self.subscriptions += other.subscriptions
         self.publications_per_s += other.publications_per_s
