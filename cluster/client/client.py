@@ -27,8 +27,9 @@ from cluster.client.address import (
     tls_ways,
     whole_url,
 )
-from cluster.client.attributes import Limits
-from cluster.client.connection import ClientConnection
+from cluster.client.attributes import AttributePacker, Limits
+from cluster.client.channel import Channel
+from cluster.client.connection import Callbacks, ClientConnection
 from cluster.client.credentials import (
     PASSWORD_VARIABLE,
     Credentials,
@@ -38,12 +39,13 @@ from cluster.client.credentials import (
 )
 from cluster.client.definer import DefiningClient
 from cluster.client.notices import Notices
-from cluster.client.protocol import ClientProtocol, Durable
+from cluster.client.protocol import ClientProtocol, Durable, publication_limits
 from cluster.client.publisher import PublishingClient
 from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls
 from cluster.duration import Duration, seconds_of
 from cluster.errors import ConfigError, ConnectionLostError
+from cluster.wire.frames import Welcome
 
 Leftover = Literal["keep", "close"]
 """Whether a durable session keeps subscriptions that an earlier program has left and this one does not open."""
@@ -224,12 +226,15 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         protocol = ClientProtocol(
             client_id, instance, receive_window, first_sequence, session, renews_password=credentials.renews
         )
-        super().__init__(protocol, closes_held=held == "close")
+        super().__init__(Channel(protocol), Notices(protocol), closes_held=held == "close")
+        self._publishing = protocol.publishing
+        self._packer = AttributePacker()
         self._url = url
         self._connect_timeout_s = connect_timeout_s
-        self._notices = Notices(self)
         self._connection = ClientConnection(
-            self,
+            self._channel,
+            self._notices,
+            Callbacks(self._opened, self._arrived, self._answered, self._end_streams),
             connectors,
             resolve,
             credentials,
@@ -275,7 +280,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
     @property
     def closed(self) -> bool:
         """Whether the client has ended, on purpose or not."""
-        return self._failure is not None
+        return self._channel.failure is not None
 
     @property
     def reconnections(self) -> int:
@@ -357,27 +362,21 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         timeout_s: how long to wait for these; what is not acknowledged then ends with ConnectionLostError.
         Streams end after what they have queued. Closing again waits for the same end. Cancelled, it leaves at once.
         """
-        connection = self._connection
+        connection, channel = self._connection, self._channel
+        error = ConnectionLostError("the client is closed", reason_code="closed")
         if connection.supervisor is None:
-            self._fail(ConnectionLostError("the client is closed", reason_code="closed"))
+            connection.stop(error)
             return
-        self._leaving = True
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds_of(timeout_s, "timeout_s")
-        link = connection.link
+        link = channel.link
         try:
-            self._flush()
-            if not self.closed and not self._publishing.drained:
-                if self._drained is None:
-                    self._drained = loop.create_future()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout_at(deadline):
-                        await asyncio.shield(self._drained)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await channel.drain()
         finally:
-            link = connection.link if connection.link is not None else link
-            self._finish(
-                ConnectionLostError("the client is closed", reason_code="closed"), goodbye=True, end_session=end_session
-            )
+            link = channel.link or link
+            connection.stop(error, goodbye=True, end_session=end_session)
         if link is not None:
             try:
                 async with asyncio.timeout_at(max(deadline, loop.time() + FLUSH_TIMEOUT_S)):
@@ -395,42 +394,9 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
-    def _fail(self, error: ConnectionLostError) -> None:
-        """End the client for good: every call that waits and every stream learns why."""
-        if self._failure is not None:
-            return
-        self._failure = error
-        offers, requests = self._protocol.abandon()
-        for handle in (*(self._flush_handle, self._report_handle, self._acknowledging, self._held_handle),):
-            if handle is not None:
-                handle.cancel()
-        for offer in offers:
-            if offer.changed is not None:
-                offer.changed(offer)
-        for request in requests:
-            if request.settled is not None:
-                request.settled(request)
-        self._connection.end_former(error.reason)
-        self._end_streams(error)
-        for future in (self._drained, self._connection.first):
-            if future is not None and not future.done():
-                future.set_result(None)
-
-    def _finish(self, error: ConnectionLostError, *, goodbye: bool = False, end_session: bool = False) -> None:
-        """As `_fail`, and end the connection and the supervisor too."""
-        connection = self._connection
-        link, connection.link = connection.link, None
-        if goodbye and self._failure is None and link is not None:
-            self._protocol.leave(end_session=end_session)
-            frames = self._protocol.take_output()
-            if frames:
-                link.write(frames)
-        connection.leave_former()
-        self._fail(error)
-        if link is not None:
-            link.end(error.reason, flush=True)
-        if connection.supervisor is not None and connection.supervisor is not asyncio.current_task():
-            connection.supervisor.cancel()
+    def _opened(self, welcome: Welcome) -> None:
+        self._packer.limits = publication_limits(welcome)
+        super()._opened(welcome)
 
     async def _start(self) -> Client:
         """Connect, once."""
@@ -445,16 +411,16 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
                 reason = f"no connection to {self._url} within {timeout_s:g} s: {connection.trouble}"
                 failure = ConnectionLostError(reason, reason_code="unreachable")
                 failure.__cause__ = connection.password_error
-                self._finish(failure)
+                connection.stop(failure)
             except BaseException:
-                self._finish(ConnectionLostError("the client is closed", reason_code="closed"))
+                connection.stop(ConnectionLostError("the client is closed", reason_code="closed"))
                 raise
-            if self._failure is not None:
+            if self._channel.failure is not None:
                 await asyncio.wait([supervisor])
         elif connection.first is not None:
             await asyncio.shield(connection.first)
-        if self._failure is not None:
-            raise self._lost()
+        if self._channel.failure is not None:
+            raise self._channel.closed_error()
         return self
 
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from cluster.client.address import (
     SCHEME,
@@ -27,18 +27,17 @@ from cluster.client.address import (
     parse_url,
     trouble_of,
 )
+from cluster.client.channel import Channel
 from cluster.client.credentials import Credentials
+from cluster.client.inbox import Inbox
 from cluster.client.link import Link
+from cluster.client.notices import Notices
 from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
-from cluster.client.protocol import publication_limits
 from cluster.client.publishing import Offer
 from cluster.client.requests import Request
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
-from cluster.wire.frames import TokenRenewed
-
-if TYPE_CHECKING:
-    from cluster.client.client import Client
+from cluster.wire.frames import TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
 """From opening the transport to Welcome; longer, and the next host is tried. A connector may have a `patience_s`."""
@@ -57,6 +56,16 @@ REDIRECTS_MAX = 3
 waits as after a failure."""
 
 
+class Callbacks(NamedTuple):
+    """The functions that a connection calls to report to its client."""
+
+    opened: Callable[[Welcome], None]
+    arrived: Callable[[Iterable[Inbox]], None]
+    answered: Callable[[Request], None]
+    failed: Callable[[ConnectionLostError], None]
+    """Called once, when the client has ended permanently."""
+
+
 class ClientConnection:
     """The connections of one client, one after the other; while it moves there are two.
 
@@ -65,7 +74,9 @@ class ClientConnection:
 
     def __init__(
         self,
-        client: Client,
+        channel: Channel,
+        notices: Notices,
+        callbacks: Callbacks,
         connectors: Sequence[Connector],
         resolve: Callable[[str], Connector],
         credentials: Credentials,
@@ -74,8 +85,10 @@ class ClientConnection:
         backoff_s: tuple[float, float],
         rng: random.Random,
     ) -> None:
-        self._client = client
-        self._protocol = client._protocol
+        self._channel = channel
+        self._protocol = channel.protocol
+        self._notices = notices
+        self._callbacks = callbacks
         self._given = self._connectors = connectors
         self._resolve = resolve
         self._credentials = credentials
@@ -84,8 +97,6 @@ class ClientConnection:
         self.reconnect = reconnect
         self._backoff_s = backoff_s
         self._rng = rng
-        self.link: Link | None = None
-        """The newest attempt to connect; None before the first and after the last."""
         self.count = 0
         """How many connections were opened."""
         self.first: asyncio.Future[None] | None = None
@@ -114,9 +125,40 @@ class ClientConnection:
         """Begin to connect; return `first` and `supervisor`."""
         loop = asyncio.get_running_loop()
         self.first = loop.create_future()
-        self.supervisor = loop.create_task(self._supervise(), name=f"kittiwake client {self._client.client_id}")
+        self.supervisor = loop.create_task(self._supervise(), name=f"kittiwake client {self._protocol.client_id}")
         self.supervisor.add_done_callback(self._supervisor_done)
         return self.first, self.supervisor
+
+    def _fail(self, error: ConnectionLostError) -> None:
+        """End the client permanently, and pass the error to every pending call and every stream."""
+        if self._channel.failure is not None:
+            return
+        self._channel.fail(error)
+        if self._former_handle is not None:
+            self._former_handle.cancel()
+        former, self._former = self._former, None
+        if former is not None:
+            former.end(error.reason, flush=True)
+        self._callbacks.failed(error)
+        if self.first is not None and not self.first.done():
+            self.first.set_result(None)
+
+    def stop(self, error: ConnectionLostError, *, goodbye: bool = False, end_session: bool = False) -> None:
+        """End the client with this error, close its connections and stop the supervisor."""
+        link, self._channel.link = self._channel.link, None
+        if goodbye and self._channel.failure is None and link is not None:
+            self._protocol.leave(end_session=end_session)
+            frames = self._protocol.take_output()
+            if frames:
+                link.write(frames)
+        if self._former is not None and self._protocol.former is not None:
+            self._protocol.former.leave()
+            self._write_former()
+        self._fail(error)
+        if link is not None:
+            link.end(error.reason, flush=True)
+        if self.supervisor is not None and self.supervisor is not asyncio.current_task():
+            self.supervisor.cancel()
 
     def url(self, given: str) -> str:
         """Return where to connect the next time, of a client that was given this URL; see `Client.url`."""
@@ -136,7 +178,7 @@ class ClientConnection:
             began = loop.time()
             opened, self.trouble = await self._connection(connector)
             for _ in range(REDIRECTS_MAX):
-                if not self._redirected or self._client.closed:
+                if not self._redirected or self._channel.failure is not None:
                     break
                 # The session's home is the first to be asked from now on, and again at once.
                 named, self._redirected = self._redirected, ""
@@ -147,24 +189,24 @@ class ClientConnection:
             while self._addresses:
                 # Asked to move: there first, and at once.
                 opened, self.trouble = await self._move()
-            if self._client.closed:
+            if self._channel.failure is not None:
                 return
             # A wrong certificate or a password that can't be one: another try would hardly do better.
             hopeless = hopeless + 1 if isinstance(self.error, TlsError | ConfigError) else 0
             if self.count == 0 and hopeless >= len(self._connectors):
                 code = "tls" if isinstance(self.error, TlsError) else ConfigError.code
-                self._client._fail(ConnectionLostError(self.trouble, reason_code=code))
+                self._fail(ConnectionLostError(self.trouble, reason_code=code))
                 return
-            if opened:
-                self._client._notices.lost(self.trouble)
-            elif self.count:
-                self._client._notices.not_connected(self.trouble)
+            if opened and self._channel.is_open:
+                self._notices.lost(self.trouble, reconnect=self.reconnect)
+            elif self.count and self._channel.is_open:
+                self._notices.not_connected(self.trouble)
             if opened and not self.reconnect:
-                self._client._fail(ConnectionLostError(self.trouble))
+                self._fail(ConnectionLostError(self.trouble))
                 return
             if opened and loop.time() - began >= STEADY_S:
                 failures = 0
-            if opened and self._client.durable:
+            if opened and self._protocol.durable is not None:
                 attempts -= 1  # where it lives is where to look first
             first, largest = self._backoff_s
             delay = min(largest, first * 2.0 ** min(failures, 30))
@@ -177,13 +219,13 @@ class ClientConnection:
         opened, trouble = False, self.trouble
         for address in addresses:
             opened, trouble = await self._connection(self._resolve(address))
-            if opened or self._client.closed:
+            if opened or self._channel.failure is not None:
                 break
         return opened, trouble
 
     async def _connection(self, connector: Connector) -> tuple[bool, str]:
         """Hold one connection for as long as it lasts; return whether the login succeeded, and why it ended."""
-        self.link = link = Link(self)
+        self._channel.link = link = Link(self)
         self.error = None
         patience_s = getattr(connector, "patience_s", None) or ATTEMPT_TIMEOUT_S
         try:
@@ -204,7 +246,7 @@ class ClientConnection:
             self._password = ""
             self._plan_renewal(None)
             # On every way out, cancellation by close() alone left to flush its goodbye.
-            if self._client._failure is None and not link.parted:
+            if self._channel.failure is None and not link.parted:
                 link.end("the attempt was given up")
 
     async def _read_password(self) -> str:
@@ -237,16 +279,16 @@ class ClientConnection:
             try:
                 self._protocol.renew(await self._read_password())
             except (OSError, ConfigError) as error:
-                self._client._notices.renewed(str(error))
+                self._notices.renewed(str(error))
             else:
-                self._client._flush()
+                self._channel.flush()
                 return
 
     def _broken(self, error: BaseException) -> None:
         """End the client after a broken invariant: whoever waits is told, and the event loop's handler logs it."""
         failure = ConnectionLostError(f"a mistake in the client: {error!r}", reason_code="internal")
         failure.__cause__ = error
-        self._client._finish(failure)
+        self.stop(failure)
 
     def _supervisor_done(self, supervisor: asyncio.Task[None]) -> None:
         if not supervisor.cancelled() and (error := supervisor.exception()) is not None:
@@ -256,16 +298,16 @@ class ClientConnection:
 
     def made(self, link: Link) -> None:
         """Log in, as the transport is open."""
-        assert link is self.link, "an attempt began before the last one was over"
+        assert link is self._channel.link, "an attempt began before the last one was over"
         password, self._password = self._password, ""
         self._protocol.connection_made(self._credentials.user, password)
-        self._client._flush()
+        self._channel.flush()
 
     def ended(self, link: Link) -> None:
         """Note that nothing more comes on this link."""
         if link is self._former:
             self._former_over()
-        elif link is self.link and self._client._failure is None:
+        elif link is self._channel.link and self._channel.failure is None:
             self._protocol.connection_lost()
 
     def tick(self) -> bool:
@@ -277,41 +319,38 @@ class ClientConnection:
         if link is self._former:
             self._former_received(link, data)
             return
-        if link is not self.link:
+        if link is not self._channel.link:
             return
         try:
             for outcome in self._protocol.receive(data):
                 self._perform(link, outcome)
-            self._client._flush()
+            self._channel.flush()
         except Exception as error:
             self._broken(error)
             raise
 
     def _perform(self, link: Link, outcome: Outcome) -> None:
         if isinstance(outcome, Arrived):
-            self._client._arrived(outcome.inboxes)
+            self._callbacks.arrived(outcome.inboxes)
         elif isinstance(outcome, Moving):
-            if self._former is None and not self._client._leaving and self.reconnect:
+            if self._former is None and not self._channel.closing and self.reconnect:
                 self._part(link, outcome.addresses)
         elif isinstance(outcome, Restored):
             if self._protocol.former is not None:
                 self._protocol.former.confirm()
                 self._write_former()
         elif isinstance(outcome, Offer):
-            self._client._progressed((outcome,))
+            outcome.notify()
         elif isinstance(outcome, Request):
-            self._client._answered(outcome)
+            self._callbacks.answered(outcome)
         elif isinstance(outcome, TokenRenewed):
-            self._client._notices.renewed(outcome.refusal)
+            self._notices.renewed(outcome.refusal)
             self._plan_renewal(outcome.ends_in_ms)
         elif isinstance(outcome, Warned):
-            self._client._notices.warned(outcome.number, outcome.warning)
+            self._notices.warned(outcome.number, outcome.warning)
         elif isinstance(outcome, Opened):
-            self._client._packer.limits = publication_limits(outcome.welcome)
             self.count += 1
-            self._client._notices.opened(outcome.welcome.resumed)
-            if self._protocol.left_behind:
-                self._client._look_at_held()
+            self._callbacks.opened(outcome.welcome)
             self._plan_renewal(outcome.welcome.ends_in_ms)
             link.start_heartbeat(outcome.welcome.heartbeat_ms / 1000)
             if not link.opened.done():
@@ -339,7 +378,7 @@ class ClientConnection:
         self.learn(addresses)
         self._former = link
         self._protocol.part()
-        self.link = None
+        self._channel.link = None
         link.part()
         loop = asyncio.get_running_loop()
         self._former_handle = loop.call_later(FORMER_S, link.end, "what was underway took too long")
@@ -347,7 +386,7 @@ class ClientConnection:
     def _former_received(self, link: Link, data: bytes) -> None:
         former = self._protocol.former
         assert former is not None, "a former connection without its session"
-        self._client._arrived(former.receive(data))
+        self._callbacks.arrived(former.receive(data))
         self._write_former()
         if former.over:
             link.end("the move is over")
@@ -359,35 +398,21 @@ class ClientConnection:
             if frames:
                 self._former.write(frames)
 
-    def leave_former(self) -> None:
-        """Say goodbye on the former connection, if the client is moving, as it closes."""
-        if self._former is not None and self._protocol.former is not None:
-            self._protocol.former.leave()
-            self._write_former()
-
-    def end_former(self, reason: str) -> None:
-        """End the former connection, if the client is moving, as it is at its end."""
-        if self._former_handle is not None:
-            self._former_handle.cancel()
-        former, self._former = self._former, None
-        if former is not None:
-            former.end(reason, flush=True)
-
     def _former_over(self) -> None:
         """End a move, as the former connection is over: deliver what the new one has brought meanwhile."""
         self._former = None
         if self._former_handle is not None:
             self._former_handle.cancel()
-        if self._protocol.former is None or self._client._failure is not None:
+        if self._protocol.former is None or self._channel.failure is not None:
             return
-        self._client._arrived(self._protocol.settle())
-        self._client._flush_soon()
-        asked, link = self._protocol.asked, self.link
+        self._callbacks.arrived(self._protocol.settle())
+        self._channel.flush_soon()
+        asked, link = self._protocol.asked, self._channel.link
         if asked and link is not None and self._protocol.state == "open":
             self._part(link, asked)
 
     def _ended(self, link: Link, outcome: Ended) -> None:
         if not outcome.reconnect:
-            self._client._fail(ConnectionLostError(outcome.reason, reason_code=outcome.code))
+            self._fail(ConnectionLostError(outcome.reason, reason_code=outcome.code))
         self._redirected = outcome.address
         link.end(f"{outcome.code}: {outcome.reason}")

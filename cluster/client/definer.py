@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from cluster.client.base import ClientBase
+from cluster.client.channel import Channel
 from cluster.client.filters import filter_text
 from cluster.errors import RefusedError
 from cluster.wire.frames import Define, DefinedCondition
@@ -18,8 +17,10 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
 
 
-class DefiningClient(ClientBase):
+class DefiningClient:
     """Asks the cluster about its conditions. A request is repeated after a lost connection, and outlives a cancel."""
+
+    _channel: Channel
 
     async def define(
         self,
@@ -59,14 +60,10 @@ class DefiningClient(ClientBase):
     async def _ask_conditions(self, frame: Define) -> list[DefinedCondition]:
         from cluster.conditions.definition import check_request
 
-        self._check_open()
+        self._channel.check_open()
         check_request(frame)  # here as well, as a malformed or oversized frame would end the connection
-        welcome = self._protocol.welcome
+        welcome = self._channel.protocol.welcome
         if welcome is not None and not welcome.defines:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")
-        answered = asyncio.Event()
-        request = self._protocol.requests.define(frame, lambda _: answered.set())
-        self._flush_soon()
-        await answered.wait()
-        self._raise_unless_done(request)
+        request = await self._channel.call(self._channel.protocol.requests.define(frame))
         return request.conditions

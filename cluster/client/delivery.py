@@ -33,17 +33,17 @@ from itertools import repeat
 import msgspec
 
 from cluster.client.columns import Run, columns_of, split, without
-from cluster.client.durable import DurableInboxes
 from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification, decode_numbers
 from cluster.client.positions import Positions
 from cluster.client.served import Served, ServedInContext
-from cluster.client.unread import Unread
-from cluster.errors import CodecError, RefusedError
+from cluster.errors import CodecError, KittiwakeError, RefusedError
 from cluster.wire.codec import decode
 from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyValid
 from cluster.wire.sequences import Watermarks
 
+KEPT_WINDOWS = 4
+"""How many receive windows of notifications an unread stream may buffer."""
 _KEYS_KEPT = 4096
 _PUBLISHERS_KEPT = 100_000
 """Whose last sequence is remembered; about 200 bytes each."""
@@ -90,7 +90,10 @@ class Delivery:
         self._served_in_context = ServedInContext()
         self.positions: Positions | None = None
         """What is acknowledged of a durable session; None for any other session."""
-        self.durable = DurableInboxes(self)
+        self.left_behind: Inbox | None = None
+        """The inbox of durable subscriptions that an earlier program opened and this one has not claimed yet."""
+        self.failures: dict[int, KittiwakeError] = {}
+        """Why the broker ended unclaimed subscriptions, by subscription number."""
         self._inboxes: dict[int, Inbox] = {}
         self._stray: set[int] = set()
         """Numbers whose inbox is closed and which the broker may still use."""
@@ -105,7 +108,6 @@ class Delivery:
         """The ids of a set of matches, where they go, and how many of these inboxes share the credit."""
         self.set_aside_any = False
         """Whether any inbox is set aside."""
-        self.unread = Unread(self)
         self._heavy = False
         self._received_before = 0
         """`received` at the last call of `weigh`."""
@@ -177,8 +179,6 @@ class Delivery:
         assert self.wide is None, "a client-wide stream is open"
         self.wide = inbox
         self._stale = True
-        if self.positions is not None:
-            self.durable.collect(inbox)
 
     def abandon(self) -> None:
         """Forget every inbox, at the end of the client; what lies in them may still be taken."""
@@ -209,14 +209,19 @@ class Delivery:
     def inboxes(self) -> list[Inbox]:
         """The inboxes that get notifications, each once; `left_behind` also while it only gives back."""
         inboxes = dict.fromkeys(self._inboxes.values())
-        if self.durable.left_behind is not None and self.durable.left_behind.returned is not None:
-            inboxes[self.durable.left_behind] = None
+        if self.left_behind is not None and self.left_behind.returned is not None:
+            inboxes[self.left_behind] = None
         return list(inboxes)
 
     @property
     def full_window(self) -> int:
         """The window that the application has asked for; `window` may be smaller for one connection."""
         return self._window_full
+
+    @property
+    def buffer_limit(self) -> int:
+        """The maximum number of notifications buffered in an inbox that is set aside."""
+        return KEPT_WINDOWS * self._window_full
 
     @property
     def _lying(self) -> int:
@@ -301,9 +306,6 @@ class Delivery:
         self._step = max(1, self.window // 4)
         self.report_at = self._step
         self.positions = positions
-        self.durable.keep_returned(self.inboxes)
-        for inbox in self.inboxes:
-            self.share_again(inbox)
 
     def _connecting(self) -> int:
         inboxes = {*self._inboxes.values(), *self._detached}
@@ -436,7 +438,7 @@ class Delivery:
         if self.set_aside_any:
             for inbox in touched:
                 if inbox.aside:
-                    self.unread.shed(inbox)
+                    inbox.shed(self.buffer_limit, self.dropped)
         return touched
 
     def _notify_durable(
@@ -555,8 +557,8 @@ class Delivery:
         inbox = self._inboxes.get(number)
         if inbox is None:
             return set()
-        if inbox is self.durable.left_behind:
-            self.durable.failures[number] = error
+        if inbox is self.left_behind:
+            self.failures[number] = error
             return set()
         inbox.failure = error
         return {inbox}
@@ -599,7 +601,7 @@ class Delivery:
         for inbox in chosen:
             inbox.queue.append(notification)
             if inbox.aside:
-                self.unread.shed(inbox)
+                inbox.shed(self.buffer_limit, self.dropped)
         return set(chosen)
 
     def pass_over(self, count: int = 1) -> None:

@@ -12,14 +12,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
 
+from cluster.client.delivery import Delivery
 from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification
-from cluster.errors import KittiwakeError
-
-if TYPE_CHECKING:
-    from cluster.client.delivery import Delivery
+from cluster.client.positions import Positions
 
 
 class DurableInboxes:
@@ -27,12 +24,16 @@ class DurableInboxes:
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
-        self.left_behind: Inbox | None = None
-        """Gets what matches the subscriptions of an earlier program; None before there were any."""
-        self.failures: dict[int, KittiwakeError] = {}
-        """By number, why the broker has ended such a subscription."""
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
         """(inbox, numbers): subscriptions taken up while `left_behind` was giving their notifications back."""
+
+    def session_began(self, positions: Positions) -> None:
+        """Start a new durable session, in which no inbox is set aside."""
+        delivery = self._delivery
+        delivery.session_began(positions)
+        self.keep_returned(delivery.inboxes)
+        for inbox in delivery.inboxes:
+            delivery.share_again(inbox)
 
     def give_back(self, inboxes: Collection[Inbox]) -> list[int]:
         """Begin to give the unread notifications of these inboxes back to the broker; `given_back` ends that.
@@ -56,7 +57,7 @@ class DurableInboxes:
             notification._holders -= 1
             if notification._holders == 0 and notification._positions is not None:
                 notification._positions.pass_over(notification.position)
-        if inbox is self.left_behind:
+        if inbox is self._delivery.left_behind:
             heirs, self._heirs = self._heirs, []
             for heir, _ in heirs:
                 self.given_back(heir)
@@ -68,7 +69,7 @@ class DurableInboxes:
                 inbox.queue.extendleft(reversed(inbox.returned))
                 inbox.returned = None
                 self._delivery.share_again(inbox)
-        former = self.left_behind
+        former = self._delivery.left_behind
         if former is not None and former.returned is None:
             heirs, self._heirs = self._heirs, []
             for heir, numbers in heirs:
@@ -76,18 +77,18 @@ class DurableInboxes:
 
     def leave_behind(self, numbers: Iterable[int]) -> None:
         """Keep what comes for these subscriptions until they are taken up."""
-        if self.left_behind is None:
-            self.left_behind = Inbox()
+        if self._delivery.left_behind is None:
+            self._delivery.left_behind = Inbox()
         for number in numbers:
-            self._delivery.open(number, self.left_behind)
+            self._delivery.open(number, self._delivery.left_behind)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
         """Give these subscriptions, which were left behind, to an inbox, with the notifications that have come."""
-        former = self.left_behind
+        former = self._delivery.left_behind
         assert former is not None, "nothing was left behind"
         for number in numbers:
             former.numbers.discard(number)
-            inbox.failure = self.failures.pop(number, inbox.failure)
+            inbox.failure = self._delivery.failures.pop(number, inbox.failure)
             self._delivery.open(number, inbox)
         if former.returned is not None:
             # All of it comes again, and what is on its way already is not to come before it.

@@ -6,7 +6,10 @@ from collections import Counter, deque
 
 from cluster.client.notification import Notification
 from cluster.errors import KittiwakeError, PolicyError
-from cluster.language.queue_policy import BLOCK, DISCONNECT, policy_of
+from cluster.language.queue_policy import BLOCK, DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY, policy_of
+
+UNREAD = "unread"
+"""The drop reason for notifications of a `block` stream that is never read."""
 
 
 class Inbox:
@@ -63,3 +66,42 @@ class Inbox:
     def lossy(self) -> bool:
         """Whether the policy allows notifications to be dropped."""
         return self.policy not in (BLOCK, DISCONNECT)
+
+    def shed(self, most: int, totals: Counter[str]) -> None:
+        """Drop what is over the limit in a stream that is set aside, after something has come for it."""
+        queue = self.queue
+        if len(queue) <= most or not (self.lossy or self.overflows):
+            return
+        if self.policy == DROP_NEWEST:
+            while len(queue) > most:
+                queue.pop()
+                self._count(totals, DROP_NEWEST)
+            return
+        if self.policy == LATEST_PER_KEY:
+            self._outdate(totals)
+            most -= most // 4  # so that it is not gone through again with each that comes
+        if len(queue) > most:
+            reason = UNREAD if self.overflows else DROP_OLDEST
+            while len(queue) > most:
+                queue.popleft()
+                self._count(totals, reason)
+        self.head = queue[0]
+
+    def _outdate(self, totals: Counter[str]) -> None:
+        """Leave only the newest for each value of the attribute."""
+        known: set[tuple[bool, object]] = set()
+        kept: deque[Notification] = deque()
+        for notification in reversed(self.queue):
+            value = notification.attributes.get(self.attribute)
+            key = (isinstance(value, bool), value)  # to Python True is 1
+            if key in known:
+                self._count(totals, LATEST_PER_KEY)
+            else:
+                known.add(key)
+                kept.appendleft(notification)
+        self.queue.clear()
+        self.queue.extend(kept)
+
+    def _count(self, totals: Counter[str], reason: str) -> None:
+        self.dropped[reason] += 1
+        totals[reason] += 1

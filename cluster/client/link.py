@@ -3,12 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from cluster.client.address import TLS_SCHEME
 
-if TYPE_CHECKING:
-    from cluster.client.connection import ClientConnection
+
+class LinkListener(Protocol):
+    """The callbacks through which a link reports to its owner."""
+
+    def made(self, link: Link) -> None:
+        """Handle the opening of the transport."""
+
+    def received(self, link: Link, data: bytes) -> None:
+        """Handle bytes from the broker."""
+
+    def ended(self, link: Link) -> None:
+        """Handle the end of the link. No callback follows this one."""
+
+    def tick(self) -> bool:
+        """Count one heartbeat interval, and return whether the broker is still responsive."""
 
 
 class Link(asyncio.Protocol):
@@ -19,9 +32,9 @@ class Link(asyncio.Protocol):
     gone:   done when the transport is closed, or if there never was one.
     """
 
-    def __init__(self, connection: ClientConnection) -> None:
+    def __init__(self, listener: LinkListener) -> None:
         loop = asyncio.get_running_loop()
-        self._connection = connection
+        self._listener = listener
         self._loop = loop
         self._transport: asyncio.Transport | None = None
         self._heartbeat: asyncio.TimerHandle | None = None
@@ -38,12 +51,12 @@ class Link(asyncio.Protocol):
         if self._over:
             self.end("the attempt was given up")
             return
-        self._connection.made(self)
+        self._listener.made(self)
 
     def data_received(self, data: bytes) -> None:
         if not self._over:
             self._heard = True
-            self._connection.received(self, data)
+            self._listener.received(self, data)
 
     def connection_lost(self, exception: Exception | None) -> None:
         if not self.gone.done():
@@ -74,7 +87,7 @@ class Link(asyncio.Protocol):
         self._heartbeat = self._loop.call_later(interval_s, self._beat, interval_s)
 
     def _beat(self, interval_s: float) -> None:
-        if self._connection.tick():
+        if self._listener.tick():
             self.start_heartbeat(interval_s)
         else:
             self.end(f"nothing was heard of the broker for {3 * interval_s:g} s")
@@ -91,7 +104,7 @@ class Link(asyncio.Protocol):
         self._over = True
         if self._heartbeat is not None:
             self._heartbeat.cancel()
-        self._connection.ended(self)
+        self._listener.ended(self)
         if not self.opened.done():
             self.opened.set_result(False)
         if not self.ended.done():

@@ -8,11 +8,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from cluster.client.client import Client
-    from cluster.client.inbox import Inbox
+from cluster.client.inbox import Inbox
+from cluster.client.protocol import ClientProtocol
 
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3
@@ -25,86 +23,85 @@ FILTER_SHOWN = 100
 class Notices:
     """Writes one client's messages. _lost_at: when the connection was lost; None while there is one."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, protocol: ClientProtocol) -> None:
+        self._protocol = protocol
         self._lost_at: float | None = None
         self._sessions = 0
         self._reasons: set[str] = set()
         self._not_renewed = ""
 
-    def lost(self, reason: str) -> None:
+    def lost(self, reason: str, *, reconnect: bool) -> None:
         """Log that the connection was lost, and why."""
-        client = self._client
-        if self._lost_at is None and not client.closed and not client._leaving:
+        if self._lost_at is None:
             self._lost_at = asyncio.get_running_loop().time()
-            then = "trying to connect again" if client._connection.reconnect else "the client ends"
-            LOG.warning("%s: connection lost: %s; %s", client.client_id, reason, then)
+            then = "trying to connect again" if reconnect else "the client ends"
+            LOG.warning("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
 
     def not_connected(self, reason: str) -> None:
         """Log why an attempt to connect again has failed, unless that reason was logged during this outage."""
-        if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED and not self._client._leaving:
+        if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED:
             self._reasons.add(reason)
-            LOG.warning("%s: cannot connect: %s; still trying", self._client.client_id, reason)
+            LOG.warning("%s: cannot connect: %s; still trying", self._protocol.client_id, reason)
 
     def renewed(self, failure: str) -> None:
         """Log why the token was not renewed, unless the last attempt failed alike. failure: "" after a success."""
         if failure and failure != self._not_renewed:
-            LOG.warning("%s: the token was not renewed: %s; still trying", self._client.client_id, failure)
+            LOG.warning("%s: the token was not renewed: %s; still trying", self._protocol.client_id, failure)
         self._not_renewed = failure
 
-    def opened(self, resumed: bool) -> None:
+    def opened(self, resumed: bool, *, has_streams: bool) -> None:
         """Log that the client is connected again. resumed: the broker still had the durable session."""
-        client = self._client
         self._reasons.clear()
         if self._lost_at is not None:
             away_s = asyncio.get_running_loop().time() - self._lost_at
             self._lost_at = None
-            missed = "" if resumed or not client._streams else "; what others published in between is missed"
-            LOG.warning("%s: connected again after %.1f s%s", client.client_id, away_s, missed)
-        sessions = client._protocol.sessions
+            missed = "" if resumed or not has_streams else "; what others published in between is missed"
+            LOG.warning("%s: connected again after %.1f s%s", self._protocol.client_id, away_s, missed)
+        sessions = self._protocol.sessions
         if sessions > max(self._sessions, 1):
-            LOG.warning("%s: the durable session had ended, and what it was owed is lost", client.client_id)
+            LOG.warning("%s: the durable session had ended, and what it was owed is lost", self._protocol.client_id)
         self._sessions = sessions
 
     def unread(self, inbox: Inbox) -> None:
         """Log that nobody reads a stream, and what becomes of what it gets."""
-        client = self._client
         if inbox.told:
             return
         inbox.told = True
-        delivery = client._protocol.delivery
+        delivery = self._protocol.delivery
         waiting = [*(inbox.returned or ()), *inbox.queue]
-        if not client.durable:
+        if self._protocol.durable is None:
             where = "in this program, and what has no room there is lost"
-        elif client._protocol.sets_aside:
+        elif self._protocol.sets_aside:
             where = "on the cluster's disk"
             if waiting and waiting[-1].initial:
                 where += " once it has been given all that is valid, and in the way of all others until then"
         else:
             where = "in the way of all others"
         advice = "read it, or close it"
-        if inbox is delivery.durable.left_behind:
+        if inbox is delivery.left_behind:
             advice = "an earlier program has left it: subscribe to it, or connect with held='close'"
         named = self._named(sorted(inbox.numbers))
-        LOG.warning("%s: nobody reads %s; %s wait %s; %s", client.client_id, named, f"{len(waiting):,}", where, advice)
+        LOG.warning(
+            "%s: nobody reads %s; %s wait %s; %s", self._protocol.client_id, named, f"{len(waiting):,}", where, advice
+        )
 
     def warned(self, number: int, warning: str) -> None:
         """Log the broker's warning about a subscription."""
-        LOG.warning("%s: subscription %d: %s", self._client.client_id, number, warning)
+        LOG.warning("%s: subscription %d: %s", self._protocol.client_id, number, warning)
 
     def held(self) -> None:
         """Log which subscriptions an earlier program has left and this one has not opened."""
-        inbox = self._client._protocol.delivery.durable.left_behind
+        inbox = self._protocol.delivery.left_behind
         if inbox is not None:
             self.unread(inbox)
 
     def closing(self, numbers: Sequence[int]) -> None:
         """Log that these subscriptions, which an earlier program has left, are closed as `held="close"` asks."""
-        LOG.info("%s: closing %s, left by an earlier program", self._client.client_id, self._named(numbers))
+        LOG.info("%s: closing %s, left by an earlier program", self._protocol.client_id, self._named(numbers))
 
     def _named(self, numbers: Sequence[int]) -> str:
         """Return the subscriptions' ids and filters in words."""
-        filters = map(self._client._protocol.requests.filter_of, numbers[:FILTERS_NAMED])
+        filters = map(self._protocol.requests.filter_of, numbers[:FILTERS_NAMED])
         shown = ", ".join(
             f"subscription {number} ({filter[:FILTER_SHOWN]})" for number, filter in zip(numbers, filters, strict=False)
         )

@@ -5,21 +5,18 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from cluster.client.channel import Channel
 from cluster.client.publishing import Offer
 from cluster.errors import OverloadedError, RejectedError
 from cluster.wire.frames import OVERLOADED
-
-if TYPE_CHECKING:
-    from cluster.client.publisher import PublishingClient
 
 
 class Progress:
     """One call of publish_many: offers batches, and waits until all of them are answered."""
 
-    def __init__(self, client: PublishingClient, level: int, valid_for_ms: int) -> None:
-        self._client = client
+    def __init__(self, channel: Channel, level: int, valid_for_ms: int) -> None:
+        self._channel = channel
         self._level = level
         self._valid_for_ms = valid_for_ms
         self._unsettled = 0
@@ -31,21 +28,21 @@ class Progress:
 
     async def add(self, packed: list[bytes]) -> None:
         """Offer a batch; return when it has its numbers."""
-        client = self._client
-        client._check_open()
+        channel = self._channel
+        channel.check_open()
         offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000)
         self.count += len(packed)
-        if client._publishing.offer(offer):
+        if channel.protocol.publishing.offer(offer):
             if not offer.settled:
                 self._unsettled += 1
-            client._flush_publications()
+            channel.flush_publications()
             return
         self._unsettled += 1
         try:
             await self._wait(lambda: offer.first_sequence > 0)
         except BaseException:
             self._unsettled -= 1
-            client._withdraw(offer)
+            channel.withdraw(offer)
             raise
 
     async def settle(self) -> None:
@@ -63,7 +60,7 @@ class Progress:
     async def _wait(self, condition: Callable[[], bool]) -> None:
         while not condition():
             if self._lost:
-                raise self._client._lost()
+                raise self._channel.closed_error()
             self._waits_for = condition
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter

@@ -31,12 +31,14 @@ import msgspec
 
 from cluster.client.attributes import Limits
 from cluster.client.delivery import Delivery
+from cluster.client.durable import DurableInboxes
 from cluster.client.inbox import Inbox
 from cluster.client.move import FormerSession
 from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
 from cluster.client.positions import Positions
 from cluster.client.publishing import FRAME_OVERHEAD, Offer, Publishing
 from cluster.client.requests import Request, Requests
+from cluster.client.unread import Unread
 from cluster.errors import CodecError, ConnectionLostError, RefusedError, SessionError
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import (
@@ -118,6 +120,8 @@ class ClientProtocol:
         self.publishing = Publishing(first_sequence)
         self.requests = Requests()
         self.delivery = Delivery(receive_window)
+        self.durable_inboxes = DurableInboxes(self.delivery)
+        self._unread = Unread(self.delivery)
         self.welcome: Welcome | None = None
         """Of the present connection, or the last one."""
         self.durable = durable
@@ -350,7 +354,7 @@ class ClientProtocol:
             if positions is not None:
                 positions.over = SessionError("the durable session has ended, and what it was owed with it")
             changed = positions.changed if positions is not None else self.positions_changed
-            self.delivery.session_began(Positions(manual=self.durable.manual, changed=changed))
+            self.durable_inboxes.session_began(Positions(manual=self.durable.manual, changed=changed))
             self._session = welcome.session
             self.sessions += 1
         else:
@@ -359,7 +363,7 @@ class ClientProtocol:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)
                 self.left_behind[number] = (filter, policy)
-        self.delivery.durable.leave_behind(self.left_behind)
+        self.durable_inboxes.leave_behind(self.left_behind)
         return set(struct.unpack(f"<{len(welcome.held) // 4}I", welcome.held))
 
     def check_room(self, count: int) -> None:
@@ -378,8 +382,8 @@ class ClientProtocol:
         """Give subscriptions that an earlier program has left to an inbox, with the notifications that have come."""
         for number in numbers:
             del self.left_behind[number]
-        self.delivery.durable.take_up(numbers, inbox)
-        if self.delivery.durable.left_behind is not None and self.delivery.durable.left_behind.aside:
+        self.durable_inboxes.take_up(numbers, inbox)
+        if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
             self._read_since = True
 
     # Streams that nobody reads -----------------------------------------------------------------------------------
@@ -389,7 +393,7 @@ class ClientProtocol:
 
         For a durable session only if its broker can do that. waiting: the streams that somebody waits for.
         """
-        unread = self.delivery.unread.look(waiting)
+        unread = self._unread.look(waiting)
         if self.delivery.positions is not None and self.sets_aside:
             for inbox in unread:
                 self._say_aside([inbox])
@@ -405,17 +409,20 @@ class ClientProtocol:
         self.delivery.share_again(inbox)
         self._read_since = self.delivery.positions is not None
 
-    def read_all(self) -> None:
-        """Undo setting any stream aside, as somebody reads the whole client's notifications."""
+    def open_wide(self, wide: Inbox) -> None:
+        """Route all notifications to the client-wide inbox, and resume every stream that was set aside."""
         for inbox in self.delivery.inboxes:
             if inbox.aside:
                 self.read_again(inbox)
+        self.delivery.open_wide(wide)
+        if self.delivery.positions is not None:
+            self.durable_inboxes.collect(wide)
 
     def _say_aside_again(self) -> None:
         """Repeat on a new connection which streams are set aside: the last one may have ended before the answer."""
         delivery = self.delivery
         if not self.sets_aside or delivery.positions is None:
-            delivery.durable.keep_returned(delivery.inboxes)
+            self.durable_inboxes.keep_returned(delivery.inboxes)
             return
         # What somebody has begun to read since is given back first: only so is it known to be there.
         read = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
@@ -432,15 +439,15 @@ class ClientProtocol:
         given_back: inboxes whose notifications go back to the broker, also those that come until it has answered.
         """
         delivery = self.delivery
-        kept = delivery.durable.give_back(given_back) if given_back else ()
+        kept = self.durable_inboxes.give_back(given_back) if given_back else ()
         numbers = sorted(number for one in delivery.inboxes if one.aside for number in one.numbers)
 
         def answered(request: Request) -> None:
             if request.error is None:
                 for inbox in given_back:
-                    delivery.durable.given_back(inbox)
+                    self.durable_inboxes.given_back(inbox)
             elif given_back:
-                delivery.durable.keep_returned(given_back)
+                self.durable_inboxes.keep_returned(given_back)
                 self._read_since = True  # some of them may have been set aside before
 
         self.requests.set_aside(

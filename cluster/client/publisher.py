@@ -12,10 +12,10 @@ import time
 from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from typing import Any, Literal
 
-from cluster.client.base import ClientBase
+from cluster.client.attributes import AttributePacker
+from cluster.client.channel import Channel
 from cluster.client.progress import Progress, rejected
 from cluster.client.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
-from cluster.client.requests import Request
 from cluster.duration import Duration, seconds_of
 from cluster.errors import RefusedError
 from cluster.wire.frames import (
@@ -34,8 +34,11 @@ Acknowledge = Literal["none", "matched", "stored"]
 _LEVELS: dict[str, int] = {"none": ACKNOWLEDGE_NONE, "matched": ACKNOWLEDGE_MATCHED, "stored": ACKNOWLEDGE_STORED}
 
 
-class PublishingClient(ClientBase):
+class PublishingClient:
     """Publishes readings, and ends the validity of earlier ones."""
+
+    _channel: Channel
+    _packer: AttributePacker
 
     async def publish(
         self, attributes: Mapping[str, Any], *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
@@ -67,12 +70,11 @@ class PublishingClient(ClientBase):
             if not valid_for_ms:
                 raise ValueError(f"key is {key!r}, and the publication is not to stay valid: give valid_for as well")
         packed = self._packer.pack(attributes)
-        if self._failure is not None or self._leaving:
-            raise self._lost()
+        channel = self._channel
+        channel.check_open()
         offer = Offer((packed,), level, None, valid_for_ms, time.time_ns() // 1000, key)
-        admitted = self._publishing.offer(offer)
-        if admitted:
-            self._flush_publications()
+        if channel.protocol.publishing.offer(offer):
+            channel.flush_publications()
             if level == ACKNOWLEDGE_NONE:
                 return offer.first_sequence
         future = asyncio.get_running_loop().create_future()
@@ -85,17 +87,17 @@ class PublishingClient(ClientBase):
         try:
             await future
         except asyncio.CancelledError:
-            self._withdraw(offer)
+            channel.withdraw(offer)
             raise
         if offer.lost:
-            raise self._lost()
+            raise channel.closed_error()
         if offer.rejected:
             raise rejected(*offer.rejected[0])
         return offer.first_sequence
 
     def _check_level(self, ack: str) -> int:
         level = _level(ack)
-        welcome = self._protocol.welcome
+        welcome = self._channel.protocol.welcome
         if level == ACKNOWLEDGE_STORED and welcome is not None and not welcome.stores:
             raise RefusedError("ack is 'stored', and this cluster has no matched output (output.path)", code="stored")
         return level
@@ -110,7 +112,7 @@ class PublishingClient(ClientBase):
             raise ValueError("key holds a lone surrogate") from None
         if size > KEY_BYTES:
             raise ValueError(f"key takes {size} bytes, the limit is {KEY_BYTES}")
-        welcome = self._protocol.welcome
+        welcome = self._channel.protocol.welcome
         if welcome is not None and not welcome.replaces:
             raise RefusedError("this cluster is too old for replacing keys", code="key")
 
@@ -127,26 +129,16 @@ class PublishingClient(ClientBase):
                   is sent again under that number afterwards, as after a lost connection, is not valid either.
         Raises:   ConnectionLostError when the client has ended. Cancelling this does not take it back.
         """
-        self._check_open()
+        self._channel.check_open()
         if key is not None:
             if sequence is not None or instance is not None:
                 raise ValueError("unpublish takes a sequence, or a key")
             self._check_key(key)
         elif sequence is None or not 0 < sequence < 1 << 62:
             raise ValueError(f"sequence is {sequence}, it must be one that publish has returned")
-        future = asyncio.get_running_loop().create_future()
-
-        def settled(request: Request) -> None:
-            if not future.done():
-                future.set_result(None)
-
-        own = self._protocol.instance if instance is None else instance
-        request = self._protocol.requests.unpublish(
-            None if own == "any" else own, sequence or 0, settled, "" if key is None else key
-        )
-        self._flush_soon()
-        await future
-        self._raise_unless_done(request)
+        own = self._channel.protocol.instance if instance is None else instance
+        requests = self._channel.protocol.requests
+        await self._channel.call(requests.unpublish(None if own == "any" else own, sequence or 0, key=key or ""))
 
     async def publish_many(
         self,
@@ -166,7 +158,7 @@ class PublishingClient(ClientBase):
                  passes through. In all these cases everything before is published.
                  ConnectionLostError when the client has ended.
         """
-        progress = Progress(self, self._check_level(ack), _valid_for_ms(valid_for))
+        progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         try:
             if isinstance(publications, AsyncIterable):
                 async for attributes in publications:
@@ -191,7 +183,7 @@ class PublishingClient(ClientBase):
 
     def _pack_batch(self, publications: Iterator[Mapping[str, Any]]) -> tuple[list[bytes], bool, Exception | None]:
         """Return one frame's worth, whether there may be more, and what went wrong after it."""
-        publishing = self._publishing
+        publishing = self._channel.protocol.publishing
         room = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
         room_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
         pack = self._packer.pack
@@ -211,27 +203,12 @@ class PublishingClient(ClientBase):
         self, batches: AsyncIterable[list[bytes]], ack: Acknowledge, valid_for: Duration = 0
     ) -> int:
         """As publish_many, for publications that were packed elsewhere."""
-        progress = Progress(self, self._check_level(ack), _valid_for_ms(valid_for))
+        progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         async for batch in batches:
             await progress.add(batch)
         await progress.settle()
         progress.raise_rejected()
         return progress.count
-
-    def _withdraw(self, offer: Offer) -> None:
-        self._progressed(self._publishing.withdraw(offer))
-        self._flush_soon()
-
-    def _progressed(self, offers: Iterable[Offer]) -> None:
-        for offer in offers:
-            if offer.changed is not None:
-                offer.changed(offer)
-
-    def _flush_publications(self) -> None:
-        if self._publishing.waiting_bytes >= CHUNK_BYTES_MAX:
-            self._flush()
-        else:
-            self._flush_soon()
 
 
 def _level(ack: str) -> int:

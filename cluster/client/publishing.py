@@ -81,6 +81,11 @@ class Offer:
         self.lost = False
         self.withdrawn = False
 
+    def notify(self) -> None:
+        """Call the `changed` callback, if any. The shell does this for each offer that `Publishing` returns."""
+        if self.changed is not None:
+            self.changed(self)
+
 
 class _Chunk:
     """Consecutive publications of one level and validity: `packed[start:]`, the first of them numbered

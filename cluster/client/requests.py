@@ -230,13 +230,13 @@ class Requests:
         self._send(request)
         return request
 
-    def judge(self, number: int, settled: Callable[[Request], None]) -> Request:
+    def judge(self, number: int) -> Request:
         """Ask whether a subscription can match readings such as were published lately."""
-        return self._request("judge", number, "", "", settled)
+        return self._request("judge", number, "", "", None)
 
-    def define(self, frame: Define, settled: Callable[[Request], None]) -> Request:
+    def define(self, frame: Define) -> Request:
         """Ask for a condition to be defined or removed, or for their list."""
-        request = Request(self._next_id, "define", NO_NUMBER, "", "", settled)
+        request = Request(self._next_id, "define", NO_NUMBER, "", "", None)
         request.define = replace(frame, request=request.id)
         self._next_id += 1
         self._pending[request.id] = request
@@ -244,9 +244,9 @@ class Requests:
             self._send(request)
         return request
 
-    def tell_again(self, number: int, settled: Callable[[Request], None]) -> Request:
+    def tell_again(self, number: int) -> Request:
         """Ask for what holds now by a subscription's rule."""
-        return self._request("tell again", number, "", "", settled)
+        return self._request("tell again", number, "", "", None)
 
     def set_context(
         self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Literal
 
 from msgspec.structs import replace
 
+from cluster.client.channel import Channel, copy_error
+from cluster.client.filters import THEN, filter_text, has_names, split_rule
 from cluster.client.inbox import Inbox
 from cluster.client.notification import Notification
 from cluster.client.requests import Request
@@ -23,7 +25,6 @@ from cluster.errors import KittiwakeError, RefusedError
 if TYPE_CHECKING:
     from typing import Self
 
-    from cluster.client.subscriber import SubscribingClient
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -47,11 +48,13 @@ class Stream(abc.ABC):
              be restored; after everything queued has been handed out.
     """
 
-    def __init__(self, client: SubscribingClient, policy: Policy = "block") -> None:
-        self._client = client
+    def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
+        self._channel = channel
+        self._streams = streams
+        """The client's open streams, from which this one removes itself when it closes."""
         self._inbox = Inbox(policy)
         self._queue = self._inbox.queue
-        self._delivery = client._protocol.delivery
+        self._delivery = channel.protocol.delivery
         self._waiters: list[asyncio.Future[None]] = []
         self._end: KittiwakeError | Literal["closed"] | None = None
         self._handed: list[Notification] = []
@@ -91,7 +94,7 @@ class Stream(abc.ABC):
             delivery = self._delivery
             delivery.taken += 1
             if delivery.taken >= delivery.report_at:
-                self._client._flush_soon()
+                self._channel.flush_soon()
         return notification
 
     async def take(self, limit: int = 1024) -> list[Notification]:
@@ -121,7 +124,7 @@ class Stream(abc.ABC):
             if not notification.position:
                 delivery.took(notification)
         if delivery.taken >= delivery.report_at:
-            self._client._flush_soon()
+            self._channel.flush_soon()
         return taken
 
     def _hand(self, notifications: Iterable[Notification]) -> None:
@@ -138,7 +141,7 @@ class Stream(abc.ABC):
                 self._handed.append(notification)
         if redelivered:
             # It may be what crashed the last program, and then there is no later chance to report.
-            self._client._report_now()
+            self._channel.report_consumed()
 
     def _came_back(self) -> None:
         """Acknowledge what the application got before, as it asks for more."""
@@ -147,7 +150,7 @@ class Stream(abc.ABC):
         for notification in handed:
             delivery.took(notification)
         if delivery.taken >= delivery.report_at:
-            self._client._flush_soon()
+            self._channel.flush_soon()
 
     @abc.abstractmethod
     async def close(self) -> None:
@@ -163,10 +166,11 @@ class Stream(abc.ABC):
         """Wait until the queue may have something; raise at the end of the stream."""
         if self._end is not None:
             if isinstance(self._end, KittiwakeError):
-                raise again(self._end)
+                raise copy_error(self._end)
             raise StopAsyncIteration
         if self._inbox.aside:
-            self._client._read_again(self._inbox)
+            self._channel.protocol.read_again(self._inbox)
+            self._channel.flush_soon()
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         try:
@@ -181,8 +185,14 @@ class Stream(abc.ABC):
         rest = list(self._queue)
         self._queue.clear()
         if not rest and isinstance(self._end, KittiwakeError):
-            raise again(self._end)
+            raise copy_error(self._end)
         return rest
+
+    def _discard(self) -> None:
+        """Stop delivery to this stream, and release the credit of its queued notifications."""
+        self._delivery.close(self._inbox)
+        self._streams.pop(self._inbox, None)
+        self._channel.flush_soon()
 
     def _wake(self) -> None:
         waiters = self._waiters
@@ -202,8 +212,8 @@ class Stream(abc.ABC):
 class _Subscribed(Stream):
     """The stream of one or more subscriptions."""
 
-    def __init__(self, client: SubscribingClient, policy: Policy) -> None:
-        super().__init__(client, policy)
+    def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy) -> None:
+        super().__init__(channel, streams, policy)
         self._policy = policy
         self._numbers: tuple[int, ...] = ()
         self._filters: list[str] = []
@@ -234,8 +244,8 @@ class _Subscribed(Stream):
         self._gone = asyncio.get_running_loop().create_future()
         self._finish("closed")
         self._came_back()
-        self._client._discard(self._inbox)
-        requests = self._client._protocol.requests
+        self._discard()
+        requests = self._channel.protocol.requests
         for number in self._numbers:
             if requests.closable(number):
                 self._unanswered += 1
@@ -243,13 +253,13 @@ class _Subscribed(Stream):
         if self._unanswered == 0:
             self._gone.set_result(None)
         else:
-            self._client._flush_soon()
+            self._channel.flush_soon()
 
     def _lose(self, error: KittiwakeError) -> None:
         """End the stream with this error once its queue is empty, and close what is left of it at the broker."""
         self._finish(error)
-        self._client._protocol.delivery.detach(self._inbox)
-        requests = self._client._protocol.requests
+        self._delivery.detach(self._inbox)
+        requests = self._channel.protocol.requests
         for number in self._numbers:
             if requests.closable(number):
                 requests.close(number)
@@ -283,30 +293,22 @@ class Subscription(_Subscribed):
         whether the update happens; `filter` says it once the broker has answered.
         Raises: FilterError or RefusedError when it was refused, and the old filter stays; ConnectionLostError.
         """
-        from cluster.client.filters import THEN, filter_text, has_names, split_rule
-
         text = filter_text(filter)
         rule = split_rule(self.filter)[1]
         if rule and not split_rule(text)[1]:
             text = f"{text} {THEN} {rule}"
-        self._client._check_open()
-        requests = self._client._protocol.requests
+        self._channel.check_open()
+        requests = self._channel.protocol.requests
         if self._end is not None or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
-        future = asyncio.get_running_loop().create_future()
 
         def settled(request: Request) -> None:
             if request.error is None and not request.lost:
                 self._filters[0] = request.filter
-            if not future.done():
-                future.set_result(None)
 
         if has_names(text):
-            self._client._protocol.delivery.follow_context(self.id)
-        request = requests.update(self.id, text, settled)
-        self._client._flush_soon()
-        await future
-        self._client._raise_unless_done(request)
+            self._delivery.follow_context(self.id)
+        await self._channel.call(requests.update(self.id, text, settled))
 
     async def caught_up(self) -> list[Notification]:
         """Wait until everything that `initial="valid"` brings has come, and take it from the stream.
@@ -316,8 +318,6 @@ class Subscription(_Subscribed):
         Raises:  RefusedError in a durable session or with a rule, where the broker does not mark their end, and for a
                  subscription that is closed; ConnectionLostError.
         """
-        from cluster.client.filters import split_rule
-
         if self._delivery.positions is not None or split_rule(self.filter)[1]:
             raise RefusedError("caught_up is not for durable sessions or subscriptions with a rule", code="unknown")
         valid: list[Notification] = []
@@ -346,25 +346,15 @@ class Subscription(_Subscribed):
         Raises: RefusedError for a subscription without a rule, for one that is closed, and while the connection point's
                 queue for this client is full; ConnectionLostError.
         """
-        client = self._client
-        client._check_open()
-        requests = client._protocol.requests
+        self._channel.check_open()
+        requests = self._channel.protocol.requests
         if self._end is not None or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
-        future = asyncio.get_running_loop().create_future()
-
-        def settled(request: Request) -> None:
-            if not future.done():
-                future.set_result(None)
-
-        request = requests.tell_again(self.id, settled)
-        client._flush_soon()
-        await future
-        client._raise_unless_done(request)
+        await self._channel.call(requests.tell_again(self.id))
 
     async def fit(self) -> Fit:
         """Return whether readings such as were published lately can match, and if not, why; see `Client.fit`."""
-        return await self._client.fit(self.id)
+        return await check_fit(self._channel, self.id)
 
     def __repr__(self) -> str:
         return f"Subscription(id={self.id}, filter={self.filter!r}, policy={self._policy!r})"
@@ -397,12 +387,23 @@ class Notifications(Stream):
         """
         self._finish("closed")
         self._came_back()
-        self._client._discard(self._inbox)
+        self._discard()
 
 
-def again(error: KittiwakeError) -> KittiwakeError:
-    """Return a copy to raise: one exception raised in several tasks would collect all their tracebacks."""
-    fresh = error.__class__.__new__(error.__class__, *error.args)
-    fresh.__dict__.update(error.__dict__)
-    fresh.__cause__ = error.__cause__
-    return fresh
+async def check_fit(channel: Channel, number: int) -> Fit:
+    """Ask the broker whether a subscription can match recent publications; see `Client.fit`."""
+    from cluster.language import Fit, Misfit
+
+    channel.check_open()
+    welcome, requests = channel.protocol.welcome, channel.protocol.requests
+    if welcome is None or not welcome.judges:
+        raise RefusedError("this cluster does not report the attributes of recent readings", code="unknown")
+    if not requests.closable(number):
+        raise RefusedError(f"subscription {number} is not open", code="closed")
+    judged = (await channel.call(requests.judge(number))).judged
+    assert judged is not None, "a successful Judge request has a Judged reply"
+    misfits = [
+        Misfit(name, readings, having, tuple(found), tuple(wanted), alike)
+        for name, readings, having, found, wanted, alike in judged.misfits
+    ]
+    return Fit(judged.possible, tuple(misfits), judged.publications)

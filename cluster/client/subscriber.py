@@ -11,14 +11,15 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from cluster.client.attributes import Value
-from cluster.client.base import ClientBase
+from cluster.client.channel import Channel, copy_error
 from cluster.client.filters import filter_text, has_names, has_shared_rule, split_rule
 from cluster.client.inbox import Inbox
-from cluster.client.protocol import ClientProtocol
+from cluster.client.notices import Notices
 from cluster.client.requests import Request
 from cluster.client.signatures import with_rule_keywords
-from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, again
+from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
+from cluster.wire.frames import Welcome
 
 if TYPE_CHECKING:
     from cluster.language import Fit
@@ -32,20 +33,20 @@ REPORT_S = 0.1
 reader from one that has stopped."""
 
 
-class SubscribingClient(ClientBase):
+class SubscribingClient:
     """Opens subscriptions, hands their notifications to their streams, and reports what was read.
 
     closes_held: what an earlier program has left of a durable session, and this one does not open, is closed.
     """
 
-    def __init__(self, protocol: ClientProtocol, *, closes_held: bool) -> None:
-        super().__init__(protocol)
-        protocol.positions_changed = self._acknowledged
+    def __init__(self, channel: Channel, notices: Notices, *, closes_held: bool) -> None:
+        self._channel = channel
+        self._protocol = channel.protocol
+        self._notices = notices
         self._streams: dict[Inbox, Stream] = {}
         self._closes_held = closes_held
         self._held_handle: asyncio.TimerHandle | None = None
         self._report_handle: asyncio.TimerHandle | None = None
-        self._acknowledging: asyncio.Handle | None = None
 
     @with_rule_keywords
     async def subscribe(
@@ -87,7 +88,7 @@ class SubscribingClient(ClientBase):
                 behind.
         """
         text = filter_text(filter, rule)
-        subscription = Subscription(self, policy)
+        subscription = Subscription(self._channel, self._streams, policy)
         await self._open(subscription, [text], policy, initial)
         return subscription
 
@@ -111,36 +112,27 @@ class SubscribingClient(ClientBase):
 
         given = {**(values or {}), **named}
         checked = changed_context({}, given)
-        self._check_open()
+        self._channel.check_open()
         if self._protocol.welcome is not None and self._protocol.welcome.context is None:
             raise RefusedError("this cluster is too old for set_context", code="unknown")
-        future = asyncio.get_running_loop().create_future()
-
-        def settled(request: Request) -> None:
-            if not future.done():
-                future.set_result(None)
-
-        request = self._protocol.requests.set_context({name: checked.get(name) for name in given}, settled)
-        self._flush_soon()
-        await future
-        self._raise_unless_done(request)
+        await self._channel.call(self._protocol.requests.set_context({name: checked.get(name) for name in given}))
 
     async def take_up(self, id: int) -> Subscription:
         """Return the subscription of a durable session that an earlier program has opened; see `held`.
 
         Raises: RefusedError where none of this id is held; ConnectionLostError.
         """
-        self._check_open()
+        self._channel.check_open()
         held = self._protocol.left_behind.get(id)
         if held is None:
             raise RefusedError(f"subscription {id} is not among those that were left behind", code="not_held")
         filter, policy = held
-        subscription = Subscription(self, policy)
+        subscription = Subscription(self._channel, self._streams, policy)
         subscription._filters = [filter]
         subscription._numbers = (id,)
         self._streams[subscription._inbox] = subscription
         self._protocol.take_up((id,), subscription._inbox)
-        self._flush_soon()
+        self._channel.flush_soon()
         return subscription
 
     async def fit(self, id: int) -> Fit:
@@ -150,36 +142,12 @@ class SubscribingClient(ClientBase):
         Shape:  `possible`, and `misfits`, what of the filter can't hold; `str` of it says it in a line for each.
         Raises: RefusedError for a subscription that is not open, or where the broker can't say; ConnectionLostError.
         """
-        from cluster.language import Fit, Misfit
-
-        self._check_open()
-        welcome = self._protocol.welcome
-        if welcome is None or not welcome.judges:
-            raise RefusedError("this cluster does not tell which attributes readings have", code="unknown")
-        if not self._protocol.requests.closable(id):
-            raise RefusedError(f"subscription {id} is not open", code="closed")
-        future = asyncio.get_running_loop().create_future()
-
-        def settled(request: Request) -> None:
-            if not future.done():
-                future.set_result(None)
-
-        request = self._protocol.requests.judge(id, settled)
-        self._flush_soon()
-        await future
-        self._raise_unless_done(request)
-        judged = request.judged
-        assert judged is not None, "answered, and nothing said"
-        misfits = [
-            Misfit(name, readings, having, tuple(found), tuple(wanted), alike)
-            for name, readings, having, found, wanted, alike in judged.misfits
-        ]
-        return Fit(judged.possible, tuple(misfits), judged.publications)
+        return await check_fit(self._channel, id)
 
     async def close_held(self) -> None:
         """Close what earlier programs have left and this one has not opened: from here on there are only its own
         subscriptions. Call it after opening these. Returns and raises as `Subscription.close`."""
-        self._check_open()
+        self._channel.check_open()
         if self._protocol.left_behind:
             await self._close_held().close()
 
@@ -192,7 +160,7 @@ class SubscribingClient(ClientBase):
         Raises: as `subscribe`; the refusal of the first filter that was refused, whose place the reason tells.
         """
         texts = [filter_text(filter) for filter in filters]
-        group = SubscriptionGroup(self, policy)
+        group = SubscriptionGroup(self._channel, self._streams, policy)
         await self._open(group, texts, policy, initial)
         return group
 
@@ -203,20 +171,19 @@ class SubscribingClient(ClientBase):
         begins with everything that is unread, including the backlog of the subscriptions in `held`.
         Raises: RuntimeError when one is open already; ConnectionLostError.
         """
-        self._check_open()
+        self._channel.check_open()
         if self._protocol.delivery.wide is not None:
             raise RuntimeError("the client-wide stream is open already")
-        stream = Notifications(self)
-        self._protocol.read_all()
-        self._protocol.delivery.open_wide(stream._inbox)
+        stream = Notifications(self._channel, self._streams)
+        self._protocol.open_wide(stream._inbox)
         self._streams[stream._inbox] = stream
-        self._flush_soon()
+        self._channel.flush_soon()
         return stream
 
     async def _open(
         self, stream: Subscription | SubscriptionGroup, filters: list[str], policy: Policy, initial: Initial
     ) -> None:
-        self._check_open()
+        self._channel.check_open()
         if initial not in ("none", "valid"):
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
         valid = initial == "valid"
@@ -258,12 +225,12 @@ class SubscribingClient(ClientBase):
             stream._numbers = tuple(numbers)
             if taken_up:
                 protocol.take_up(taken_up, stream._inbox)
-            self._flush_soon()
+            self._channel.flush_soon()
             if opened:
                 await future
             for request in opened:
                 if len(filters) == 1 or request.error is None:
-                    self._raise_unless_done(request)
+                    self._channel.raise_if_failed(request)
                 else:
                     raise _at_place(request.error, numbers.index(request.number))
             if self._closes_held:
@@ -275,13 +242,12 @@ class SubscribingClient(ClientBase):
             stream._let_go()
             raise
 
-    def _discard(self, inbox: Inbox) -> None:
-        """Send nothing more to the inbox and release its credit."""
-        self._protocol.delivery.close(inbox)
-        self._streams.pop(inbox, None)
-        self._flush_soon()
-
     # From the broker ---------------------------------------------------------------------------------------------
+
+    def _opened(self, welcome: Welcome) -> None:
+        self._notices.opened(welcome.resumed, has_streams=bool(self._streams))
+        if self._protocol.left_behind:
+            self._look_at_held()
 
     def _arrived(self, inboxes: Iterable[Inbox]) -> None:
         for inbox in inboxes:
@@ -328,7 +294,7 @@ class SubscribingClient(ClientBase):
     def _close_held(self) -> SubscriptionGroup:
         """Close what was left behind, without waiting for it."""
         numbers = tuple(self._protocol.left_behind)
-        group = SubscriptionGroup(self, "block")
+        group = SubscriptionGroup(self._channel, self._streams, "block")
         group._numbers = numbers
         self._streams[group._inbox] = group
         self._protocol.take_up(numbers, group._inbox)
@@ -345,13 +311,11 @@ class SubscribingClient(ClientBase):
             for inbox in self._protocol.look_about(waiting):
                 self._notices.unread(inbox)
 
-    def _read_again(self, inbox: Inbox) -> None:
-        """Undo setting a stream aside, as somebody reads it again."""
-        self._protocol.read_again(inbox)
-        self._flush_soon()
-
     def _end_streams(self, error: ConnectionLostError) -> None:
         """Let every stream end after what it has queued, as the client is at its end."""
+        for handle in (self._report_handle, self._held_handle):
+            if handle is not None:
+                handle.cancel()
         streams = list(self._streams.values())
         self._streams.clear()
         for stream in streams:
@@ -359,34 +323,21 @@ class SubscribingClient(ClientBase):
 
     # What was read -----------------------------------------------------------------------------------------------
 
-    def _acknowledged(self) -> None:
-        """Report at the loop's next turn what the application has acknowledged or refused."""
-        if self._acknowledging is None and self._failure is None:
-            self._acknowledging = asyncio.get_running_loop().call_soon(self._report_now)
-
-    def _report_now(self) -> None:
-        if self._acknowledging is not None:
-            self._acknowledging.cancel()
-            self._acknowledging = None
-        self._protocol.report_consumed()
-        self._flush()
-
     def _report_later(self) -> None:
         """Have what was read reported in REPORT_S seconds, and again while there is something to read."""
-        if self._report_handle is None and self._failure is None:
+        if self._report_handle is None and self._channel.failure is None:
             self._report_handle = asyncio.get_running_loop().call_later(REPORT_S, self._report)
 
     def _report(self) -> None:
         self._report_handle = None
         self._look_about()
-        self._protocol.report_consumed()
-        self._flush()
+        self._channel.report_consumed()
         if not self._protocol.delivery.at_rest:
             self._report_later()
 
 
 def _at_place(error: KittiwakeError, place: int) -> KittiwakeError:
     """Return the error for one filter of many, with its place among them in the text."""
-    fresh = again(error)
+    fresh = copy_error(error)
     fresh.args = (f"filter {place} of the group: {error}",)
     return fresh

@@ -22,16 +22,11 @@ it has stood still for FORGOTTEN_LOOKS, or LONG_LOOKS. From then on its oldest n
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
-from cluster.language.queue_policy import DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY
-
-if TYPE_CHECKING:
-    from cluster.client.delivery import Delivery
-    from cluster.client.inbox import Inbox
-    from cluster.client.notification import Notification
+from cluster.client.delivery import Delivery
+from cluster.client.inbox import Inbox
+from cluster.language.queue_policy import DISCONNECT
 
 LOOK_S = 0.1
 """Time between two looks, about."""
@@ -41,9 +36,6 @@ LONG_LOOKS = 100
 """The same for a stream that has been read, or while no other one is read."""
 FORGOTTEN_LOOKS = 30
 """For so many looks a full stream that was never read may hold publishers up, while others are read."""
-KEPT_WINDOWS = 4
-UNREAD = "unread"
-"""Why a stream with policy `block` has lost something."""
 
 
 class Unread:
@@ -107,13 +99,9 @@ class Unread:
                 chosen.append(inbox)
         return chosen
 
-    @property
-    def _most(self) -> int:
-        return KEPT_WINDOWS * self._delivery.full_window
-
     def _holds(self, inbox: Inbox) -> bool:
         """Return whether the stream is full, and its policy wants publishers to wait for it."""
-        if len(inbox.queue) < self._most or inbox.lossy:
+        if len(inbox.queue) < self._delivery.buffer_limit or inbox.lossy:
             return False
         if inbox.policy == DISCONNECT:
             return True
@@ -125,42 +113,3 @@ class Unread:
         emptied = inbox.idle == 0 and len(inbox.queue) <= self._delivery.full_window // 4
         if emptied or self._holds(inbox):
             self._delivery.share_again(inbox)
-
-    def shed(self, inbox: Inbox) -> None:
-        """Drop what is over the limit in a stream that is set aside, after something has come for it."""
-        queue, most = inbox.queue, self._most
-        if len(queue) <= most or not (inbox.lossy or inbox.overflows):
-            return
-        if inbox.policy == DROP_NEWEST:
-            while len(queue) > most:
-                queue.pop()
-                self._count(inbox, DROP_NEWEST)
-            return
-        if inbox.policy == LATEST_PER_KEY:
-            self._outdate(inbox)
-            most -= most // 4  # so that it is not gone through again with each that comes
-        if len(queue) > most:
-            reason = UNREAD if inbox.overflows else DROP_OLDEST
-            while len(queue) > most:
-                queue.popleft()
-                self._count(inbox, reason)
-        inbox.head = queue[0]
-
-    def _outdate(self, inbox: Inbox) -> None:
-        """Leave only the newest for each value of the attribute."""
-        known: set[tuple[bool, object]] = set()
-        kept: deque[Notification] = deque()
-        for notification in reversed(inbox.queue):
-            value = notification.attributes.get(inbox.attribute)
-            key = (isinstance(value, bool), value)  # to Python True is 1
-            if key in known:
-                self._count(inbox, LATEST_PER_KEY)
-            else:
-                known.add(key)
-                kept.appendleft(notification)
-        inbox.queue.clear()
-        inbox.queue.extend(kept)
-
-    def _count(self, inbox: Inbox, reason: str) -> None:
-        inbox.dropped[reason] += 1
-        self._delivery.dropped[reason] += 1

@@ -50,7 +50,7 @@ class Forgetful(Subscriber):
 
     def take_up(self) -> None:
         """Sometimes only later, when it is set aside or is about to be."""
-        left = self.protocol.delivery.durable.left_behind
+        left = self.protocol.delivery.left_behind
         assert left is not None
         if self.is_healing or self.world.rng.random() < 0.15:
             super().take_up()

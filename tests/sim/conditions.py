@@ -46,7 +46,7 @@ class Watcher(Listener):
 
     def ask(self, frame):
         self.asking += 1
-        self.protocol.requests.define(frame, lambda _: None)
+        self.protocol.requests.define(frame)
         self.write()
 
     def _perform(self, line, outcome):

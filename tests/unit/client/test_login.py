@@ -631,8 +631,8 @@ def test_a_cluster_lets_in_who_has_the_secret() -> None:
                 stream = await client.subscribe("n > 0")
                 await client.publish({"n": 1})
                 assert (await anext(stream)).publisher == "lab/station"
-                assert client._connection.link is not None
-                client._connection.link.end("cut")
+                assert client._channel.link is not None
+                client._channel.link.end("cut")
                 await client.publish({"n": 2})
                 assert (await anext(stream)).attributes == {"n": 2}
                 assert (len(asked), client.client_id) == (2, "lab/station")

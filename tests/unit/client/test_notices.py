@@ -76,8 +76,8 @@ def test_a_durable_session_that_had_ended_is_told(caplog: pytest.LogCaptureFixtu
                 return await connector(factory)
 
             client._connection._connectors = [connect_later]
-            assert client._connection.link is not None
-            client._connection.link.end("cut")
+            assert client._channel.link is not None
+            client._channel.link.end("cut")
             async with cluster.connect("lab", durable=True) as other:
                 await other.close(end_session=True)
             session_ended.set()

@@ -12,7 +12,8 @@ import msgspec
 import pytest
 
 from cluster.client import Subscription, subscriber, unread
-from cluster.client.delivery import Delivery
+from cluster.client.delivery import KEPT_WINDOWS, Delivery
+from cluster.client.durable import DurableInboxes
 from cluster.client.inbox import Inbox
 from cluster.client.positions import Positions
 from cluster.client.protocol import ClientProtocol
@@ -27,7 +28,7 @@ from tests.unit.client.test_protocol import WELCOME_BACK, decoded
 from tests.unit.client_broker import notify_frame
 
 WINDOW = 64
-KEPT = unread.KEPT_WINDOWS * WINDOW
+KEPT = KEPT_WINDOWS * WINDOW
 
 
 @pytest.fixture(autouse=True)
@@ -212,8 +213,8 @@ def test_a_lost_connection_changes_nothing() -> None:
                     publishing = asyncio.create_task(roof.publish_many({"n": n} for n in range(begin, begin + 100)))
                     assert await numbers_of(read, 100) == list(range(begin, begin + 100))
                     await publishing
-                    assert lab._connection.link is not None
-                    lab._connection.link.end("cut")
+                    assert lab._channel.link is not None
+                    lab._channel.link.end("cut")
                 got: list[int] = []
                 while len(set(got)) < 1000:
                     one = await anext(later)
@@ -234,8 +235,8 @@ def test_what_was_left_is_taken_up_without_a_connection() -> None:
                 publishing = asyncio.create_task(roof.publish_many({"n": n} for n in range(500)))
                 assert await numbers_of(read, 500) == list(range(500))
                 await publishing
-                assert lab._connection.link is not None
-                lab._connection.link.end("cut")
+                assert lab._channel.link is not None
+                lab._channel.link.end("cut")
                 while lab.connected:
                     await asyncio.sleep(0)
                 left = await lab.subscribe("n >= 0")
@@ -262,20 +263,21 @@ def test_a_stream_that_nobody_reads_has_room_for_so_much_of_what_is_valid() -> N
 def test_what_is_given_back_or_taken_up_was_not_read() -> None:
     delivery = Delivery(WINDOW)
     delivery.session_began(Positions(manual=False))
-    delivery.durable.leave_behind([0, 1])
-    left = delivery.durable.left_behind
+    durable, watcher = DurableInboxes(delivery), unread.Unread(delivery)
+    durable.leave_behind([0, 1])
+    left = delivery.left_behind
     assert left is not None
     for n in (1, 2):
         positions = struct.pack("<Q", n)
         delivery.notify(
             msgspec.structs.replace(notify_frame(({}, [n - 1]), first=n), positions=positions, redelivered=b"\0")
         )
-    delivery.unread._note(left)
-    delivery.durable.take_up([0], Inbox())
-    delivery.unread._note(left)
+    watcher._note(left)
+    durable.take_up([0], Inbox())
+    watcher._note(left)
     assert not left.was_read
-    delivery.durable.give_back([left])
-    delivery.unread._note(left)
+    durable.give_back([left])
+    watcher._note(left)
     assert not left.was_read
 
 
@@ -299,7 +301,7 @@ def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows
     protocol.connection_made()
     protocol.receive(encode_frame(welcome) + encode_frame(Held([(0, "a", "block")])))
     protocol.receive(notifications(1, 1, 3))
-    left, inbox = protocol.delivery.durable.left_behind, Inbox()
+    left, inbox = protocol.delivery.left_behind, Inbox()
     assert left is not None
     protocol._say_aside([left])
     protocol.take_up([0], inbox)

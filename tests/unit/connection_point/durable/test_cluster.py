@@ -26,9 +26,9 @@ def durable(local: LocalCluster, client_id: str = "lab", **options: Any) -> Clie
 
 def cut(local: LocalCluster, client: Client) -> None:
     """Lose the client's connection, as a network does."""
-    assert client._connection.link is not None
-    assert client._connection.link._transport is not None
-    client._connection.link._transport.abort()
+    assert client._channel.link is not None
+    assert client._channel.link._transport is not None
+    client._channel.link._transport.abort()
 
 
 def crash(local: LocalCluster, peer: Peer) -> None:

@@ -101,7 +101,7 @@ async def test_a_reading_that_crashes_the_program_is_the_only_dead_letter():
                 async for one in await client.subscribe("n > 0"):
                     seen.append(one.attributes["n"])
                     if seen[-1] in (5, 8):
-                        client._connection.link._transport.close()  # like a process that dies: nothing more is written
+                        client._channel.link._transport.close()  # like a process that dies: nothing more is written
                         break
         assert dead_letters(local) == [(5, 3)]
         assert seen.count(5) in (3, 4), "a crash may come before the report of the first delivery"
@@ -135,7 +135,7 @@ async def test_a_notification_in_two_streams_is_one_delivery():
             async with durable(local, max_deliver=2) as client:
                 for text in ("n > 0", "n < 9"):
                     await anext(await client.subscribe(text))
-                    client._report_now()
+                    client._channel.report_consumed()
             await until(lambda: gauge(local, "connections") == gauge(local, "unstored_portions") == 0)
             assert dead_letters(local) == letters
 

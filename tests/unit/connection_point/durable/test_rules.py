@@ -133,11 +133,11 @@ async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
             await client.subscribe(rule)
         await publish(publisher, *[1] * 21)
         async with durable(local) as client:
-            await until(lambda: bool(client._protocol.delivery.durable.failures))
+            await until(lambda: bool(client._protocol.delivery.failures))
         crash(local, HOME)
         await publish(publisher, 1)
         async with durable(local) as client:
-            await until(lambda: bool(client._protocol.delivery.durable.failures))
+            await until(lambda: bool(client._protocol.delivery.failures))
             with pytest.raises(RefusedError, match="more than 20 values"):
                 await anext(await client.subscribe(rule))
             await until(lambda: not gauge(local, "folds"))

@@ -157,7 +157,7 @@ async def cut(cluster: LocalCluster, client: Client) -> None:
     """Cut a client's connection, and wait until it is back."""
     before = client.reconnections
     for transport in list(cluster._sockets.values()):
-        if transport._protocol is client._connection.link:
+        if transport._protocol is client._channel.link:
             transport.cut()
     while client.reconnections == before:
         await client.publish({"nothing": 0}, ack="matched")

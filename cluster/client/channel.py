@@ -1,0 +1,139 @@
+"""The sending side of a client, shared by its publisher, its streams and its connection.
+
+Writes are buffered until the next iteration of the event loop, so concurrent `publish` calls share a frame.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from cluster.client.link import Link
+from cluster.client.protocol import ClientProtocol
+from cluster.client.publishing import CHUNK_BYTES_MAX, Offer
+from cluster.client.requests import Request
+from cluster.errors import ConnectionLostError, KittiwakeError
+
+
+class Channel:
+    """Writes the protocol's output to the current connection, and tracks whether the client is still open."""
+
+    def __init__(self, protocol: ClientProtocol) -> None:
+        self.protocol = protocol
+        protocol.positions_changed = self._report_soon
+        self.link: Link | None = None
+        """The latest connection attempt; None before the first one and after the client has closed."""
+        self.closing = False
+        self.failure: ConnectionLostError | None = None
+        """Why the client has ended, or None while it is running."""
+        self._drained = asyncio.Event()
+        self._flush_handle: asyncio.Handle | None = None
+        self._report_handle: asyncio.Handle | None = None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the client accepts new calls."""
+        return self.failure is None and not self.closing
+
+    def check_open(self) -> None:
+        """Raise ConnectionLostError if the client is closing or has ended."""
+        if self.failure is not None or self.closing:
+            raise self.closed_error()
+
+    def closed_error(self) -> KittiwakeError:
+        """Return the exception for a call that cannot complete because the client is closing or has ended."""
+        if self.failure is None:
+            return ConnectionLostError("the client is closing", reason_code="closed")
+        return copy_error(self.failure)
+
+    async def call(self, request: Request) -> Request:
+        """Send a queued request and return it once it has succeeded. Cancelling the call does not withdraw it."""
+        answered = asyncio.Event()
+        callback = request.settled
+
+        def settled(request: Request) -> None:
+            if callback is not None:
+                callback(request)
+            answered.set()
+
+        request.settled = settled
+        self.flush_soon()
+        await answered.wait()
+        self.raise_if_failed(request)
+        return request
+
+    def raise_if_failed(self, request: Request) -> None:
+        """Raise the broker's refusal, or ConnectionLostError if the client ended before the reply."""
+        if request.lost:
+            raise self.closed_error()
+        if request.error is not None:
+            raise request.error
+
+    def flush(self) -> None:
+        """Write all pending frames now, if there is a connection."""
+        if self._flush_handle is not None:
+            self._flush_handle.cancel()
+            self._flush_handle = None
+        if self.link is not None:
+            frames = self.protocol.take_output()
+            if frames:
+                self.link.write(frames)
+        if self.closing and self.protocol.publishing.drained:
+            self._drained.set()
+
+    def flush_soon(self) -> None:
+        """Schedule a flush for the next iteration of the event loop."""
+        if self._flush_handle is None and self.failure is None:
+            self._flush_handle = asyncio.get_running_loop().call_soon(self.flush)
+
+    def flush_publications(self) -> None:
+        """Flush now if a full frame of publications is pending, otherwise soon."""
+        if self.protocol.publishing.waiting_bytes >= CHUNK_BYTES_MAX:
+            self.flush()
+        else:
+            self.flush_soon()
+
+    def withdraw(self, offer: Offer) -> None:
+        """Cancel a publish call. Publications that already have sequence numbers are still sent."""
+        for admitted in self.protocol.publishing.withdraw(offer):
+            admitted.notify()
+        self.flush_soon()
+
+    def report_consumed(self) -> None:
+        """Report the consumed and acknowledged notifications to the broker now."""
+        if self._report_handle is not None:
+            self._report_handle.cancel()
+            self._report_handle = None
+        self.protocol.report_consumed()
+        self.flush()
+
+    def _report_soon(self) -> None:
+        if self._report_handle is None and self.failure is None:
+            self._report_handle = asyncio.get_running_loop().call_soon(self.report_consumed)
+
+    async def drain(self) -> None:
+        """Refuse new calls, and wait until all publications are sent and the requested acknowledgements are in."""
+        self.closing = True
+        self.flush()
+        await self._drained.wait()
+
+    def fail(self, error: ConnectionLostError) -> None:
+        """End the client permanently, and fail every pending publication and request."""
+        self.failure = error
+        offers, requests = self.protocol.abandon()
+        for handle in (self._flush_handle, self._report_handle):
+            if handle is not None:
+                handle.cancel()
+        for offer in offers:
+            offer.notify()
+        for request in requests:
+            if request.settled is not None:
+                request.settled(request)
+        self._drained.set()
+
+
+def copy_error(error: KittiwakeError) -> KittiwakeError:
+    """Copy an exception before raising it, because one instance raised in several tasks accumulates tracebacks."""
+    fresh = error.__class__.__new__(error.__class__, *error.args)
+    fresh.__dict__.update(error.__dict__)
+    fresh.__cause__ = error.__cause__
+    return fresh
