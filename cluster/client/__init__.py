@@ -1,45 +1,32 @@
-"""The Python SDK: publish, subscribe, reconnect. In reading order:
+"""The Python SDK, which needs only msgspec and the standard library.
 
-    client           Client and connect, for programs with an event loop
-    blocking         the same for programs without one: connect_sync
-    loop_thread      the thread in which that client runs
-    base             what publisher and subscriber have in common
-    publisher        what a Client does to publish
-    progress         one call of `publish_many`
-    subscriber       what a Client does to subscribe
-    signatures       which keywords of `subscribe` go together, for editors and type checkers
-    definer          what a Client does to define conditions
-    streams          what the application reads
-    notification     one notification, as the application sees it
+The public API:
 
-    connection       keeps a client connected, over one link after the other
-    link             one connection
-    address          where the connection points are
-    tls              whom the client trusts, and the certificate that it shows
-    credentials      who logs in, and the secret for it
-    notices          what is said in the log
+    client           Client and connect, for asyncio programs
+    publisher        Client's publishing methods
+    subscriber       Client's subscribing methods
+    definer          Client's methods for defined conditions
+    streams          the iterators over notifications
+    blocking         connect_sync and its client, for programs without an event loop
 
-    protocol         the half without sockets and clocks: bytes in, outcomes and bytes out
-    outcomes         what has happened on a connection, for those who act
-    publishing       publications that are numbered, within the window, and kept until acknowledged
-    requests         subscriptions, and requests without an answer
-    delivery         notifications on their way from frames to streams
-    inbox            what one stream has yet to hand out
-    columns          the notifications of one frame
-    durable          what only the streams of a durable session do
-    positions        its acknowledgements: what has come, and what the application is done with
-    served           which valid publications a subscription has got
-    unread           streams that nobody reads
-    move             the former connection, while the client changes its connection point
+Its helpers:
 
-    attributes       what may be published, and its bytes
-    filters          a filter in any spelling -> the text that is sent
+    progress         the state of one `publish_many` call
+    signatures       typed overloads for the rule keywords of `subscribe`
+    filters          conversion of any filter form to the text that is sent
+    loop_thread      the event loop thread of the blocking client
+    notices          log messages
 
-It needs msgspec and the standard library, no more.
+Networking:
 
-Measured on one core of the 2-core development machine, against a connection point that only acknowledges, in the same
-process: `publish_many` of six attributes 430,000 to 720,000 publications/s, `publish(ack="none")` 310,000; `async for`
-1,200,000 notifications/s, 790,000 with the attributes read.
+    connection       reconnection, redirects, migration and token renewal
+    channel          buffered writes, requests, and the client's open or closed state
+    link             one transport connection
+    address          URLs and connectors
+    tls              TLS contexts
+    credentials      the user name and password
+
+`core/` implements the protocol without I/O.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Where the connection points are, and how to get there.
+"""Parse cluster URLs and open connections to their hosts.
 
-`kittiwake://host:port[,host:port...]`, or without the scheme; `kittiwakes://` where they are to be reached by TLS.
+A URL is `kittiwake://host:port[,host:port...]`, or `kittiwakes://...` for TLS. The scheme may be omitted.
 """
 
 from __future__ import annotations
@@ -27,42 +27,44 @@ SCHEME = "kittiwake://"
 TLS_SCHEME = "kittiwakes://"
 DEFAULT_PORT = 7400
 EVERYWHERE = ("0.0.0.0", "::", "")
-"""Hosts on which a server listens on all addresses of its machine."""
+"""Wildcard hosts, which mean that a server listens on all interfaces."""
 REACHED_S = 5.0
-"""A host that has not taken a connection by TLS within this time is given up, and the next one tried."""
+"""The timeout for the TCP connection that precedes a TLS handshake."""
 NEXT_ADDRESS_S = 0.25
-"""When one address of a name has not answered for this long, the next one is tried as well."""
+"""The delay before also trying a host name's next IP address (Happy Eyeballs)."""
 TLS_PATIENCE_S = 60.0
 HANDSHAKES = 32
-"""TLS handshakes with one address that an event loop has underway. A thousand clients of one program take it some
-seconds: without a limit the broker would give up most of them, as the next message takes too long."""
+"""Maximum concurrent TLS handshakes per event loop and address.
+
+Without a limit, a thousand clients in one process would progress so slowly that the broker timed most of them out.
+"""
 DEFAULT_URL = f"{SCHEME}127.0.0.1:{DEFAULT_PORT}"
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
-"""Opens one transport for the protocol that the factory makes. Trouble is an OSError; another host or another
-moment is tried then."""
+"""A function that opens a transport for the factory's protocol. If it raises OSError, the client tries again."""
 Ways = tuple[list[Connector], Callable[[str], Connector]]
-"""The connectors to the hosts of a URL; and what returns the one to an address that the broker names."""
+"""The connectors for a URL's hosts, and a function that returns the connector for a redirect address."""
 _AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 
 def whole_url(url: str) -> str:
-    """Return the URL with its scheme; one with any scheme is returned as it is."""
+    """Add the default scheme to a URL that has none."""
     return url if "://" in url else SCHEME + url
 
 
 def has_tls(url: str) -> bool:
-    """Tell whether the URL says that its hosts are reached by TLS."""
+    """Return whether the URL has the TLS scheme."""
     return url.startswith(TLS_SCHEME)
 
 
 def parse_url(url: str) -> list[tuple[str, int]]:
-    """Return the (host, port) pairs of a URL, at least one.
+    """Return the (host, port) pairs of a URL, of which there is at least one.
 
-    An IPv6 address stands in brackets; the port is 7400 where none is given; a slash at the end is allowed, and the
-    scheme may be left out.
-    Raises: ConfigError, which shows the part that does not fit; nothing is shown of an address that may hold a secret.
+    IPv6 addresses must be in brackets. The port defaults to 7400, and the scheme and a trailing slash are optional.
+
+    Raises:
+        ConfigError: The URL is invalid. The message omits a URL that may contain a secret.
     """
     url = whole_url(url)
     if "@" in url:
@@ -93,7 +95,7 @@ def parse_url(url: str) -> list[tuple[str, int]]:
 
 
 def join_url(addresses: Iterable[tuple[str, int]], *, tls: bool = False) -> str:
-    """Return the URL of these addresses, each once."""
+    """Build a URL from (host, port) pairs, omitting duplicates."""
     parts = (join_address(host, port) for host, port in addresses)
     return (TLS_SCHEME if tls else SCHEME) + ",".join(dict.fromkeys(parts))
 
@@ -104,22 +106,24 @@ def join_address(host: str, port: int) -> str:
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Return host and port of an address as brokers name it: host:port, an IPv6 host in brackets or not."""
+    """Split a `host:port` address from the broker, in which an IPv6 host may lack brackets."""
     host, _, port = address.rpartition(":")
     return host.removeprefix("[").removesuffix("]"), int(port) if port.isdigit() else DEFAULT_PORT
 
 
 def address_connector(address: str) -> Connector:
-    """Return a connector for an address as brokers name it."""
+    """Return a plain TCP connector for a `host:port` address from the broker."""
     return tcp_connector(*parse_address(address))
 
 
 def plain_ways(hosts: Sequence[tuple[str, int]], *, secret: str = "") -> Ways:
-    """Return the ways to these hosts without TLS.
+    """Return plain TCP connectors for these hosts and for redirects.
 
-    secret: what the client sends there that others must not read, for the error; "" if there is nothing.
-    Raises: ConfigError if the secret would leave this machine. A way to an address that the broker names raises OSError
-            in that case.
+    Args:
+        secret: How error messages should describe the credential that the client sends, or "" if it sends none.
+
+    Raises:
+        ConfigError: The credential would be sent to a non-loopback host. For a redirect, the connector raises OSError.
     """
     for host, _ in hosts:
         if secret and not is_loopback(host):
@@ -136,11 +140,12 @@ def plain_ways(hosts: Sequence[tuple[str, int]], *, secret: str = "") -> Ways:
 
 
 def tls_ways(hosts: Sequence[tuple[str, int]], tls: Tls, server_name: str | None) -> Ways:
-    """Return the ways to these hosts by TLS.
+    """Return TLS connectors for these hosts and for redirects.
 
-    server_name: the name for which all certificates must be valid. None: a host in the URL must have one for its own
-                 name, an IP address one for the first name in the URL, or for itself if there is none. The addresses
-                 that the broker names must have one for the first name in the URL, or for its first address.
+    Args:
+        server_name: The name that all certificates must be valid for. If None, a host name is checked against itself,
+            and an IP address against the URL's first host name, or itself if there is none. Redirects are checked
+            against the URL's first host name, or its first IP address if there is none.
     """
     names = [host for host, _ in hosts if not _is_ip(host)]
     first = server_name or (names[0] if names else hosts[0][0])
@@ -156,11 +161,7 @@ def tls_ways(hosts: Sequence[tuple[str, int]], tls: Tls, server_name: str | None
 
 
 def _named(address: str, hosts: Sequence[tuple[str, int]]) -> tuple[str, int]:
-    """Return host and port of an address that the broker names.
-
-    A connection point that listens on all addresses of its machine may know none that leads there from elsewhere: then
-    it is the URL's first host.
-    """
+    """Parse a redirect address, replacing a wildcard host such as 0.0.0.0 with the URL's first host."""
     host, port = parse_address(address)
     return (hosts[0][0] if host in EVERYWHERE else host), port
 
@@ -181,8 +182,8 @@ def _refused(reason: str) -> Connector:
 
 
 def trouble_of(error: Exception) -> str:
-    """Return why a connection could not be opened, in the system's words: `Connection refused`."""
-    # asyncio gives its own text, and joins those of all addresses of a host.
+    """Return a short description of a connection error, such as `Connection refused`."""
+    # asyncio concatenates the errors of all of a host's addresses, so extract the distinct error numbers.
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error))) if isinstance(error, OSError) else {}
     return ", ".join(os.strerror(int(number)) for number in numbers) or str(error) or repr(error)
 
@@ -193,33 +194,30 @@ def tcp_connector(host: str, port: int) -> Connector:
 
 
 _turns: WeakValueDictionary[tuple[int, str, int], asyncio.Semaphore] = WeakValueDictionary()
-"""By event loop, host and port: for handshakes."""
+"""The semaphores that limit concurrent TLS handshakes, by (event loop, host, port)."""
 
 
 @dataclass(frozen=True, slots=True)
 class TcpConnector:
-    """Opens TCP connections to one address.
-
-    tls:         speak TLS, and send nothing before a certificate for `server_name` was verified; None for plain TCP.
-    server_name: "" stands for the host itself.
-    """
+    """Opens TCP connections to one address, optionally with TLS."""
 
     host: str
     port: int
     tls: Tls | None = None
     server_name: str = ""
+    """The name that the server's certificate must be valid for. Empty means `host`."""
 
     @property
     def patience_s(self) -> float | None:
-        """How long a client waits for Welcome, if that is longer than usual.
+        """The extended login timeout for TLS, or None for the default.
 
-        A handshake takes milliseconds on either side. Of a thousand clients that come at once most would give up before
-        their turn and come again, and the work on their handshakes would be lost.
+        When a thousand clients connect at once, a short timeout would make most of them abandon their handshakes and
+        retry.
         """
         return None if self.tls is None else TLS_PATIENCE_S
 
     async def __call__(self, factory: ProtocolFactory) -> asyncio.Transport:
-        """Open a connection for the protocol that the factory makes. Raises OSError."""
+        """Open a connection for the factory's protocol. Raises OSError on failure."""
         loop = asyncio.get_running_loop()
         try:
             if self.tls is not None:
@@ -254,10 +252,10 @@ class TcpConnector:
 
 
 async def _reached(host: str, port: int) -> socket.socket:
-    """Return a socket that is connected to one of the host's addresses. Raises OSError, which names all troubles.
+    """Return a socket connected to one of the host's addresses. Raises OSError with the errors of all attempts.
 
-    The attempts overlap as in RFC 8305, so an address that does not answer only delays the next one. asyncio's
-    `happy_eyeballs_delay` would do the same, but uvloop does not accept it.
+    The attempts overlap as in RFC 8305, so an unresponsive address only delays the next one. asyncio's
+    `happy_eyeballs_delay` does the same, but uvloop does not support it.
     """
     untried = deque(_interleaved(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)))
     attempts: list[asyncio.Task[socket.socket]] = []
@@ -281,7 +279,7 @@ async def _reached(host: str, port: int) -> socket.socket:
 
 
 def _interleaved(addresses: Iterable[_AddressInfo]) -> list[_AddressInfo]:
-    """Return the addresses with their families alternating, as a whole family may be unreachable."""
+    """Reorder the addresses to alternate between IPv4 and IPv6, because a whole family may be unreachable."""
     by_family: dict[int, list[_AddressInfo]] = {}
     for address in addresses:
         by_family.setdefault(address[0], []).append(address)

@@ -1,16 +1,15 @@
-"""Attributes at the publisher's edge: checked, flattened, packed.
+"""Validate, flatten and encode a publication's attributes.
 
-A publication is a flat map from names to bool, int64 or uint64, finite float, string or None. What an application
-has at hand may be a little richer; it is brought into that form here, or refused with the name and the limit:
+A publication is a flat map from names to bool, int64, uint64, finite float, string or None. Other input is converted or
+rejected:
 
-    nested mappings     flattened with a dot: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
+    nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
     subclasses          of int, float and str (enumerations, numpy.float64, ...) become the plain value
-    numpy scalars       become what their `item()` is; numpy is not imported for it
-    anything else       lists, bytes, dates, decimals: refused, as a guess would be matched wrongly and silently
+    numpy scalars       become their `item()`, without importing numpy
+    anything else       lists, bytes, dates and decimals are rejected, because a guessed conversion could match wrongly
 
-The common case, a dict of plain values with known names, passes one tight loop and one call of the encoder; whatever
-is unusual about a map sends it the slow way, which gives the same bytes or the reason why not.
-Measured on one core of the 2-core development machine: 1.0 µs for 6 attributes, of them 0.25 in the encoder.
+A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
+takes a slow path that produces the same bytes or a precise error.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _KNOWN_NAMES = 4096
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """How large a publication may be: number of attributes, bytes of a string value, bytes of the whole, packed."""
+    """The size limits of a publication: number of attributes, bytes per string value, and total encoded bytes."""
 
     attributes: int = 256
     string_bytes: int = 64 * 1024
@@ -40,22 +39,19 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class AttributePacker:
-    """Turns the attributes of one publication into its bytes on the wire.
-
-    limits: may be replaced at any time; holds for what is packed afterwards.
-    Not for several threads at once.
-    """
+    """Encodes publications. It is not thread-safe. `limits` may be replaced at any time."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.limits = limits if limits is not None else Limits()
         self._encode = msgspec.msgpack.Encoder().encode
-        # Names that passed the check; equals a subset of the valid names, emptied when it grows over _KNOWN_NAMES.
+        # A cache of names that passed validation, cleared when it exceeds _KNOWN_NAMES.
         self._known: set[object] = set()
 
     def pack(self, attributes: Mapping[str, Any]) -> bytes:
-        """Return the publication's bytes.
+        """Encode a publication's attributes as msgpack.
 
-        Raises: RejectedError, which names the attribute and the limit.
+        Raises:
+            RejectedError: An attribute is invalid or a limit is exceeded. The message names it.
         """
         limits = self.limits
         if type(attributes) is dict and len(attributes) <= limits.attributes and self._plain(attributes):
@@ -67,7 +63,7 @@ class AttributePacker:
         return packed
 
     def _plain(self, attributes: dict[Any, Any]) -> bool:
-        """Say whether the encoder may have the dict as it is; False means: look closer."""
+        """Return whether the dict can be encoded as it is. False sends it to the slow path."""
         known = self._known
         string_bytes = self.limits.string_bytes
         for name, value in attributes.items():
@@ -75,7 +71,7 @@ class AttributePacker:
                 return False
             kind = type(value)
             if kind is float:
-                if value - value != 0.0:  # true for NaN and infinities alone
+                if value - value != 0.0:  # true only for NaN and infinities
                     return False
             elif kind is str:
                 if len(value) > string_bytes:
@@ -145,7 +141,7 @@ class AttributePacker:
 
 
 def _plain_value(value: Any) -> Any:
-    """Bring subclasses and zero-dimensional numpy values to the plain type; leave the rest alone."""
+    """Convert subclasses of int, float and str, and numpy scalars, to plain values. Return others unchanged."""
     if value is None or type(value) in (bool, int, float, str):
         return value
     if isinstance(value, int):
@@ -162,7 +158,7 @@ def _plain_value(value: Any) -> Any:
 
 
 def _utf8_bytes(value: str, limit: int) -> int:
-    """Return the size in UTF-8, or its lower bound where that is over the limit; -1 where it can't be UTF-8."""
+    """Return the string's UTF-8 size, a lower bound if it exceeds `limit`, or -1 if it cannot be encoded."""
     if len(value) > limit:
         return len(value)
     try:
@@ -188,6 +184,6 @@ def _kind(value: object) -> str:
 def _shown(value: object) -> str:
     try:
         text = ascii(value)
-    except Exception:  # a stranger's __repr__, or an int of more digits than Python prints
+    except Exception:  # a failing __repr__, or an int with too many digits to print
         return f"a {_kind(value)}"
     return text if len(text) <= 80 else text[:77] + "..."

@@ -1,12 +1,11 @@
-"""The client for programs without an event loop: the same names, each call waits.
+"""The blocking client, for programs without an event loop.
 
-The asynchronous client runs in a thread of its own, so heartbeats are answered and publications acknowledged while
-the program does something else. Everything here may be called from any thread; a stream is for one reader at a time.
+It runs the asyncio client in a background thread, which handles heartbeats and acknowledgements while the program does
+other work. Any thread may call it, but each stream supports only one reader at a time.
 
-Crossing from thread to thread costs some 50 µs, so things cross in batches: a stream takes all that is queued at
-once and hands it out piece by piece, and `publish_many` packs in the caller's thread and passes on whatever has
-gathered while the last batch was taken. A durable session still acknowledges each notification by itself: the
-stream reports to the loop what it has handed out, without waiting.
+A thread switch costs about 50 µs, so data crosses in batches: a stream fetches many queued notifications at once, and
+`publish_many` encodes in the caller's thread. Durable notifications are still acknowledged individually, because the
+stream reports each one to the event loop without waiting.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ T = TypeVar("T")
 StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256
-"""Notifications that a stream takes over at once. Outside a durable session they count as consumed from then on."""
+"""Maximum notifications that a stream fetches at once. In a non-durable session, fetching counts as consuming."""
 
 
 def connect_sync(
@@ -70,9 +69,9 @@ def connect_sync(
     instance: int | None = None,
     first_sequence: int = 1,
 ) -> BlockingClient:
-    """Connect to a cluster and return the client; also for `with connect_sync(...) as client:`.
+    """Connect to a cluster and return a blocking client. Use it as `with connect_sync(...) as client`.
 
-    Arguments and errors as `connect`; the connector runs in the client's thread.
+    The arguments and exceptions are those of `connect`. A custom `connector` runs in the client's background thread.
     """
     client = connect(
         url,
@@ -109,7 +108,9 @@ def connect_sync(
 
 
 class BlockingClient:
-    """`Client` for programs without an event loop, made by `connect_sync`. `Client` says what each method promises."""
+    """A thread-safe, blocking version of `Client`, created by `connect_sync`. See `Client` for each method's
+    details.
+    """
 
     def __init__(self, client: Client, thread: LoopThread) -> None:
         self._client = client
@@ -117,61 +118,61 @@ class BlockingClient:
 
     @property
     def client_id(self) -> str:
-        """The name that subscribers see as the publisher."""
+        """The client id, which subscribers see as the publisher's name."""
         return self._client.client_id
 
     @property
     def url(self) -> str:
-        """Where to connect the next time; see `Client.url`."""
+        """The best URL for a future connection; see `Client.url`."""
         return self._client.url
 
     @property
     def instance(self) -> int:
-        """The number that tells this run of the publisher from others of the same client_id."""
+        """The number that distinguishes this run of the publisher from others with the same client id."""
         return self._client.instance
 
     @property
     def acknowledged(self) -> int:
-        """The number up to which every publication has its answer."""
+        """The sequence number up to which all publications are acknowledged or rejected."""
         return self._client.acknowledged
 
     @property
     def connected(self) -> bool:
-        """Whether there is a connection at this moment."""
+        """Whether the client is currently connected."""
         return self._client.connected
 
     @property
     def closed(self) -> bool:
-        """Whether the client has ended, on purpose or not."""
+        """Whether the client has ended permanently, through `close` or an error."""
         return self._client.closed
 
     @property
     def reconnections(self) -> int:
-        """How many times the connection was renewed."""
+        """The number of times that the client has reconnected."""
         return self._client.reconnections
 
     @property
     def durable(self) -> bool:
-        """Whether the session outlives the connection."""
+        """Whether the client uses a durable session."""
         return self._client.durable
 
     @property
     def sessions_lost(self) -> int:
-        """Durable sessions that had ended when this client came again; see `Client.sessions_lost`."""
+        """The number of times that the durable session had ended on reconnecting; see `Client.sessions_lost`."""
         return self._client.sessions_lost
 
     @property
     def resumed(self) -> bool:
-        """Whether the broker already had the durable session; see `Client.resumed`."""
+        """Whether the latest connection resumed an existing durable session."""
         return self._client.resumed
 
     @property
     def held(self) -> Mapping[int, str]:
-        """Subscriptions that an earlier program has left behind: id -> filter; see `Client.held`."""
+        """The filters, by id, of an earlier program's unresumed durable subscriptions; see `Client.held`."""
         return self._client.held
 
     def take_up(self, id: int) -> BlockingSubscription:
-        """Return one of the subscriptions in `held`; see `Client.take_up`."""
+        """Resume the durable subscription with this id from `held`; see `Client.take_up`."""
         return BlockingSubscription(self._thread, self._thread.run(self._client.take_up(id)))
 
     def ack(self, notification: Notification, *, upto: bool = False) -> None:
@@ -179,57 +180,57 @@ class BlockingClient:
         self._thread.run(notification.ack(upto=upto))
 
     def refuse(self, notification: Notification) -> None:
-        """Ask for a notification of a durable session again; see `Notification.refuse`."""
+        """Request redelivery of a notification of a durable session; see `Notification.refuse`."""
         self._thread.run(notification.refuse())
 
     @property
     def limits(self) -> Limits:
-        """What a publication may be."""
+        """The size limits for a publication, as announced by the broker."""
         return self._client.limits
 
     @property
     def unacknowledged(self) -> int:
-        """Publications that have a number and no answer yet."""
+        """The number of publications that have a sequence number and are not acknowledged yet."""
         return self._client.unacknowledged
 
     @property
     def rejected(self) -> int:
-        """Publications that the cluster refused."""
+        """The number of publications that the cluster rejected."""
         return self._client.rejected
 
     @property
     def dropped(self) -> Mapping[str, int]:
-        """Distinct notifications that the broker dropped as this client did not keep up, by reason."""
+        """The number of notifications dropped because this client was too slow, by reason; see `Client.dropped`."""
         return self._client.dropped
 
     @property
     def disconnections(self) -> Mapping[str, int]:
-        """How often the broker ended the connection on purpose, by code; see `Client.disconnections`."""
+        """How often the broker has closed the connection, by reason code; see `Client.disconnections`."""
         return self._client.disconnections
 
     @property
     def not_kept(self) -> int:
-        """Publications with `valid_for` for which the cluster had no room; see `Client.not_kept`."""
+        """The number of publications with `valid_for` that the cluster delivered but could not retain."""
         return self._client.not_kept
 
     def publish(
         self, attributes: Mapping[str, Any], *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
     ) -> int:
-        """Publish one reading and return its sequence; see `Client.publish`."""
+        """Publish one reading and return its sequence number; see `Client.publish`."""
         return self._thread.run(self._client.publish(attributes, ack=ack, valid_for=valid_for, key=key))
 
     def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
     ) -> None:
-        """End the validity of a publication; see `Client.unpublish`."""
+        """Withdraw a retained publication; see `Client.unpublish`."""
         self._thread.run(self._client.unpublish(sequence, instance=instance, key=key))
 
     def publish_many(
         self, publications: Iterable[Mapping[str, Any]], *, ack: Acknowledge = "matched", valid_for: Duration = 0
     ) -> int:
-        """Publish readings one after the other; see `Client.publish_many`.
+        """Publish readings in order and return their number; see `Client.publish_many`.
 
-        The iterable is read in the calling thread, and may block there: what it has given is sent meanwhile.
+        The iterable is read in the calling thread and may block. Items that it has already yielded are sent meanwhile.
         """
         packer = AttributePacker(self._client.limits)
         crossing = Crossing()
@@ -238,10 +239,10 @@ class BlockingClient:
         try:
             for attributes in publications:
                 if not crossing.put(packer.pack(attributes)):
-                    break  # the other end has failed; its error is the result
+                    break  # publishing has failed, and `future` holds the error
         except Exception:
             crossing.end()
-            # What came before is published all the same; that it could not be is the smaller trouble of the two.
+            # Wait for the earlier items to be published. The iterable's exception takes precedence over theirs.
             with contextlib.suppress(CancelledError):
                 future.exception()
             raise
@@ -267,11 +268,11 @@ class BlockingClient:
 
     @property
     def context(self) -> Mapping[str, Value]:
-        """The values of `$names` that are in force."""
+        """The current values of `$names`."""
         return self._client.context
 
     def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
-        """Set values of `$names` for all subscriptions in one step; see `Client.set_context`."""
+        """Atomically set values of `$names` for all subscriptions; see `Client.set_context`."""
         self._thread.run(self._client.set_context(values, **named))
 
     def define(
@@ -283,7 +284,7 @@ class BlockingClient:
         replace: bool = False,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
-        """Have the cluster run a rule and publish its results; see `Client.define`."""
+        """Define a named rule that the cluster runs; see `Client.define`."""
         return self._thread.run(self._client.define(name, filter, of=of, replace=replace, **rule))
 
     def undefine(self, name: str) -> None:
@@ -295,22 +296,22 @@ class BlockingClient:
         return self._thread.run(self._client.conditions())
 
     def fit(self, id: int) -> Fit:
-        """Return whether a subscription can match what is published; see `Client.fit`."""
+        """Check a subscription against the attributes of recent publications; see `Client.fit`."""
         return self._thread.run(self._client.fit(id))
 
     def close_held(self) -> None:
-        """Close what earlier programs have left and this one has not opened; see `Client.close_held`."""
+        """Close all subscriptions in `held`; see `Client.close_held`."""
         self._thread.run(self._client.close_held())
 
     def subscribe_many(
         self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none"
     ) -> BlockingSubscriptionGroup:
-        """Open many subscriptions with one stream; see `Client.subscribe_many`."""
+        """Open several subscriptions that share one stream; see `Client.subscribe_many`."""
         group = self._thread.run(self._client.subscribe_many(list(filters), policy=policy, initial=initial))
         return BlockingSubscriptionGroup(self._thread, group)
 
     def notifications(self) -> BlockingStream[Stream]:
-        """Open the stream of everything that this client receives; see `Client.notifications`."""
+        """Open a single stream of all notifications that this client receives; see `Client.notifications`."""
 
         async def open_stream() -> Stream:
             return self._client.notifications()
@@ -318,7 +319,7 @@ class BlockingClient:
         return BlockingStream(self._thread, self._thread.run(open_stream()))
 
     def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
-        """Leave; see `Client.close`. Ends the client's thread. Closing again does nothing."""
+        """Disconnect as in `Client.close`, and stop the background thread. Calling this again does nothing."""
         try:
             self._thread.run(self._client.close(timeout_s, end_session=end_session))
         except ConnectionLostError:
@@ -337,9 +338,9 @@ class BlockingClient:
 
 
 class BlockingStream(Generic[StreamT]):
-    """An iterator over notifications; each step waits for one. One reader at a time.
+    """A blocking iterator over notifications, for one reader at a time.
 
-    Ends after `close`, of it or of the client; raises as `Stream` does.
+    Iteration stops when the stream or the client is closed, and raises the same exceptions as `Stream`.
     """
 
     def __init__(self, thread: LoopThread, stream: StreamT) -> None:
@@ -347,17 +348,17 @@ class BlockingStream(Generic[StreamT]):
         self._stream = stream
         self._taken: deque[Notification] = deque()
         self._unreported: deque[Notification] = deque()
-        """Notifications of a durable session that the program got, until the loop has recorded that."""
+        """Durable notifications that were returned to the program, and that the event loop has not recorded yet."""
         self._report_due = False
 
     @property
     def dropped(self) -> Mapping[str, int]:
-        """Notifications that the broker dropped because they were not read in time, by reason; see `Stream.dropped`."""
+        """The number of notifications dropped because this stream was read too slowly; see `Stream.dropped`."""
         return self._stream.dropped
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended; something may still be queued."""
+        """Whether the stream has ended. It may still have queued notifications."""
         return self._stream.closed
 
     def __iter__(self) -> Self:
@@ -370,9 +371,10 @@ class BlockingStream(Generic[StreamT]):
         return notification
 
     def get(self, timeout_s: Duration | None = None) -> Notification | None:
-        """Return the next notification; None at the end of the stream.
+        """Wait for the next notification and return it, or return None at the end of the stream.
 
-        Raises: TimeoutError when nothing comes within timeout_s; nothing is lost by it.
+        Raises:
+            TimeoutError: Nothing arrived within `timeout_s`. No notification is lost.
         """
         if not self._taken:
             seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
@@ -381,7 +383,7 @@ class BlockingStream(Generic[StreamT]):
             except ConnectionLostError:
                 if not self._thread.stopped:
                     raise
-                # The loop is gone; what it had queued is read without it.
+                # The event loop has stopped, so read its remaining queue directly.
                 self._thread.stop()
                 self._taken.extend(self._stream._rest())
         if not self._taken:
@@ -392,14 +394,14 @@ class BlockingStream(Generic[StreamT]):
         return notification
 
     def _hand(self, notification: Notification) -> None:
-        """Have the loop record that the program gets this notification, before any later call of the program."""
+        """Record in the event loop that the program received this notification, ahead of the program's later calls."""
         self._unreported.append(notification)
         if self._report_due and not notification.redelivered:
             return
         self._report_due = True
-        with contextlib.suppress(ConnectionLostError):  # the client is closed, so the notification comes again
+        with contextlib.suppress(ConnectionLostError):  # after a close, the broker redelivers the notification
             if notification.redelivered:
-                self._thread.run(self._report())  # the broker must know before the program can crash on it
+                self._thread.run(self._report())  # wait, because processing it may crash the program again
             else:
                 self._thread.submit(self._report())
 
@@ -410,18 +412,18 @@ class BlockingStream(Generic[StreamT]):
             self._stream._hand((self._unreported.popleft(),))
 
     def close(self) -> None:
-        """End the stream and throw away what is queued."""
+        """Close the stream and discard its queued notifications."""
         unread = [notification for notification in self._taken if notification.position]
         self._taken.clear()
 
         async def close_stream() -> None:
-            self._stream._queue.extendleft(reversed(unread))  # they still hold their credit
+            self._stream._queue.extendleft(reversed(unread))  # so that closing releases their credit
             await self._stream.close()
 
         try:
             self._thread.run(close_stream())
         except ConnectionLostError:
-            return  # the client is closed, and the stream with it
+            return  # closing the client has already closed the stream
 
     async def _take(self, timeout_s: float | None) -> list[Notification]:
         async with asyncio.timeout(timeout_s):
@@ -438,25 +440,25 @@ class BlockingStream(Generic[StreamT]):
 
 
 class BlockingSubscription(BlockingStream[Subscription]):
-    """The twin of `Subscription`."""
+    """The blocking version of `Subscription`."""
 
     @property
     def id(self) -> int:
-        """The client's own number of the subscription."""
+        """The subscription's id within this client."""
         return self._stream.id
 
     @property
     def filter(self) -> str:
-        """The filter in force, as text."""
+        """The text of the current filter."""
         return self._stream.filter
 
     @property
     def policy(self) -> Policy:
-        """What the broker does when this stream is not read in time."""
+        """The slow-consumer policy of this stream."""
         return self._stream.policy
 
     def caught_up(self) -> list[Notification]:
-        """Return everything that `initial="valid"` brings, once it has come; see `Subscription.caught_up`."""
+        """Wait for the retained publications of `initial="valid"` and return them; see `Subscription.caught_up`."""
         self._taken.extend(self._thread.run(self._stream.caught_up()))
         valid = []
         while self._taken and self._taken[0].initial:
@@ -464,28 +466,28 @@ class BlockingSubscription(BlockingStream[Subscription]):
         return valid
 
     def current(self) -> None:
-        """Have the rule tell anew what holds now; see `Subscription.current`."""
+        """Ask the subscription's rule to re-emit its current state; see `Subscription.current`."""
         self._thread.run(self._stream.current())
 
     def update(self, filter: FilterLike) -> None:
-        """Replace the filter in one step; see `Subscription.update`."""
+        """Atomically replace the filter; see `Subscription.update`."""
         self._thread.run(self._stream.update(filter))
 
 
 class BlockingSubscriptionGroup(BlockingStream[SubscriptionGroup]):
-    """The twin of `SubscriptionGroup`."""
+    """The blocking version of `SubscriptionGroup`."""
 
     @property
     def ids(self) -> tuple[int, ...]:
-        """The client's own numbers of the subscriptions, in the order of the filters given."""
+        """The subscription ids, in the order of the filters."""
         return self._stream.ids
 
     @property
     def filters(self) -> tuple[str, ...]:
-        """The filters as text, in the order given."""
+        """The filters as text, in the order in which they were given."""
         return self._stream.filters
 
     @property
     def policy(self) -> Policy:
-        """What the broker does when this stream is not read in time."""
+        """The slow-consumer policy of this stream."""
         return self._stream.policy

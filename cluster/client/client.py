@@ -1,8 +1,7 @@
-"""The client that a program holds: `connect`, its arguments, what it tells of itself, and its end.
+"""The asyncio client: `connect`, and the properties and lifecycle of `Client`.
 
-What it does for publishers is in `publisher.py`, for subscribers in `subscriber.py`, and `connection.py` keeps it
-connected. All of this is the asyncio side: transports, tasks, timers and futures. What they mean is decided in
-`protocol.py`.
+`Client` inherits its publishing, subscribing and condition methods from `publisher.py`, `subscriber.py` and
+`definer.py`. `connection.py` keeps it connected.
 """
 
 from __future__ import annotations
@@ -48,9 +47,9 @@ from cluster.errors import ConfigError, ConnectionLostError
 from cluster.wire.frames import Welcome
 
 Leftover = Literal["keep", "close"]
-"""Whether a durable session keeps subscriptions that an earlier program has left and this one does not open."""
+"""Whether to keep or close the durable subscriptions that an earlier program opened and this one does not."""
 FLUSH_TIMEOUT_S = 0.25
-"""What `close` has written gets at least this long to leave the machine."""
+"""The minimum time that `close` allows for its last writes to be sent."""
 
 
 def connect(
@@ -76,20 +75,53 @@ def connect(
     instance: int | None = None,
     first_sequence: int = 1,
 ) -> Client:
-    """Return a client of the cluster at `url`, for `async with connect(...) as client:` or `await connect(...)`.
+    """Create a client for the cluster at `url`. Use it as `async with connect(...) as client` or `await connect(...)`.
 
-    url:         kittiwake://host:port[,host:port...], or without the scheme; the hosts are tried in turn. With
-                 kittiwakes:// they are reached by TLS, and each has to show its certificate.
-    user, password: as `Client` takes them. What is not given is taken from KITTIWAKE_USER and KITTIWAKE_PASSWORD, if
-                 there is no certificate.
-    ca:          a PEM file with the authorities whose certificates are trusted; None for those that the system trusts.
-    certificate: (certificate, key): PEM files that say who the client is. They are read again when they change.
-    server_name: the name for which every certificate must be valid. None: a host in the url must have a certificate for
-                 its own name; an IP address, and what the broker names, one for the first name in the url, if any.
-    connector:   opens the transport in place of TCP to the url's hosts.
-    The other arguments are those of `Client`.
-    Raises:      ConfigError at once for a bad argument, and for a password that would leave this machine without TLS;
-                 from the `await` what `Client` says.
+    The client reconnects automatically, restores its subscriptions, and retransmits unacknowledged publications.
+
+    Args:
+        url: `kittiwake://host:port[,host:port...]`, or `kittiwakes://...` for TLS. The hosts are tried in turn, and the
+            scheme may be omitted.
+        user: The user name. Without `certificate`, it defaults to the environment variable KITTIWAKE_USER.
+        password: A secret, password or token, or a function that returns one for each connection. A synchronous
+            function runs in a thread. Without `certificate`, it defaults to KITTIWAKE_PASSWORD.
+        ca: A PEM file with the CA certificates to trust. None uses the system's trust store.
+        certificate: The client's (certificate, key) PEM files, which are reloaded when they change.
+        server_name: The name that every server certificate must be valid for. By default, a host name in the URL is
+            checked against itself. IP addresses and redirects are checked against the URL's first host name, if any.
+        client_id: The publisher name that subscribers see: 1 to 128 printable bytes, random by default. A user may use
+            the ids `USER` and `USER/...`, and a leading "/" is prefixed with the user name. If another client connects
+            with the same id, this one ends with the code `taken_over`.
+        receive_window: Maximum unread notifications buffered in the client. An abandoned stream may buffer four times
+            as many.
+        reconnect: Whether to reconnect after losing the connection. If False, losing it ends the client.
+        connect_timeout_s: How long to keep trying to establish the first connection.
+        backoff_s: The initial and the maximum delay between connection attempts.
+        durable: Whether the broker keeps the subscriptions and their notifications across disconnects, program restarts
+            and broker crashes. Requires `client_id`. `Client.held` lists an earlier program's subscriptions, and
+            `subscribe` with the same filter and policy resumes one.
+        expires: How long a disconnected durable session is kept: seconds, a string such as "1h", or a timedelta. None
+            keeps an existing session's value, or uses the broker's default (one hour). The timer restarts when the
+            session migrates to another connection point.
+        max_deliver: Unacknowledged deliveries after which a notification goes to the broker's dead-letter file. None
+            keeps an existing session's value, or uses the broker's default (20).
+        manual_ack: If True, only `Notification.ack` acknowledges a notification. Otherwise, requesting the next one
+            does.
+        held: What to do with an earlier program's durable subscriptions that this one does not reopen. "keep" lets them
+            collect notifications. "close" closes them 5 s after this program's last `subscribe`; see also
+            `Client.close_held`.
+        connector: A function that opens the transport, instead of TCP to the URL's hosts.
+        rng: The random number generator for the backoff jitter.
+        instance: With `first_sequence`, resumes the numbering of a publisher that crashed. The cluster accepts each
+            (client_id, instance, sequence) once, so a program that saves `Client.instance` and `Client.acknowledged`
+            can republish the rest, in the same order, without loss or duplicates. Only one process may use an instance
+            at a time, or they keep taking over each other's connection.
+        first_sequence: The sequence number of the first publication.
+
+    Raises:
+        ConfigError: An argument is invalid, or the password would be sent to another machine without TLS.
+        ConnectionLostError: When awaited, if there is no connection in time (code `unreachable`) or the broker refuses
+            the client.
     """
     url = whole_url(url)
     hosts = parse_url(url)
@@ -133,41 +165,15 @@ def connect(
 
 
 class Client(PublishingClient, SubscribingClient, DefiningClient):
-    """One publisher and subscriber. `await` or `async with` connects it; use it in that same event loop.
+    """An asyncio client that publishes and subscribes. Create one with `connect`.
 
-    connectors:        tried in turn, from one attempt to the next.
-    user, password:    who logs in, and its secret, password or token. password may be a function, also an asynchronous
-                       one: it is called for each connection, and one that is not asynchronous runs in a thread.
-    client_id:         1 to 128 printable bytes, the publisher's name that subscribers see; drawn at random if None. A
-                       user has the ids `USER` and `USER/...`; "/..." gets the name of whoever logs in. The newest
-                       connection of an id wins, the older client ends with the code `taken_over`.
-    receive_window:    notifications that may lie here unread; of a stream that nobody reads four times as many.
-    reconnect:         renew a connection that was lost. When False, losing it ends the client.
-    connect_timeout_s: how long to keep trying for the first connection.
-    backoff_s:         (first, largest) delay between attempts.
-    durable:           the session outlives the connection, the program, and a crash of the broker: its subscriptions
-                       and what they match are kept for this client_id, which must be given. `held` says what is left
-                       of an earlier program; `subscribe` with the same filter and policy takes it up.
-    expires:           a durable session ends when nobody has been connected to it for so long: seconds, "1h", a
-                       timedelta; None is the broker's choice for a new session (3600), and no change for one that is
-                       there. The time begins anew when the session moves to another connection point.
-    max_deliver:       a notification that was delivered so often and never acknowledged goes to the broker's dead
-                       letters; None as for `expires` (20).
-    manual_ack:        notifications are acknowledged by `Notification.ack` alone, and not by going on to the next.
-    held:              "close" ends the subscriptions of a durable session that an earlier program has left and this one
-                       does not open: HELD_S (5 s) after it has opened the last one of its own. `close_held` does so at
-                       once. With "keep" they stay, and the cluster keeps what they match, until somebody opens them.
-    rng:               the source of the jitter.
-    url:               what messages call the other side.
-    resolve:           opens the transport to an address (`host:port`) that the broker names when the client is to move.
-    instance, first_sequence: for a publisher that goes on with the work of a process that has died. The cluster takes
-                       each (client_id, instance, sequence) once. So who keeps these three (`instance` and
-                       `acknowledged` tell them) and publishes again, in the same order, everything from
-                       `first_sequence` on, the first that may not be acknowledged, doubles nothing and loses nothing.
-                       Without them a new instance is drawn, and what the dead process sent may come once more.
-                       One process at a time: two of one instance take the connection from each other, again and again.
-    Raises: ConfigError for a bad argument; from the `await` ConnectionLostError when there is no connection
-            in time (code `unreachable`), or the broker refuses this client (with its code).
+    `await client` or `async with client` connects it. Use it only in the event loop in which it connected. `connect`
+    describes the remaining arguments and the exceptions.
+
+    Args:
+        connectors: Functions that open a transport, which connection attempts use in turn.
+        url: The name of the cluster in error messages.
+        resolve: Returns a connector for a `host:port` to which the broker redirects the client.
     """
 
     def __init__(
@@ -243,108 +249,111 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
             rng=rng if rng is not None else random.Random(),
         )
 
-    # What it is --------------------------------------------------------------------------------------------------
+    # Properties
 
     @property
     def client_id(self) -> str:
-        """The name that subscribers see as the publisher."""
+        """The client id, which subscribers see as the publisher's name."""
         return self._protocol.client_id
 
     @property
     def url(self) -> str:
-        """Where to connect the next time, in another program too.
+        """The best URL for a future connection, which another program can also use.
 
-        The addresses that the broker has named last come first (where this client was sent, or its durable session had
-        moved), then those that `connect` was given, then those named earlier.
+        It lists the broker's latest redirect addresses, then those passed to `connect`, then older redirect addresses.
         """
         return self._connection.url(self._url)
 
     @property
     def instance(self) -> int:
-        """The number that tells this run of the publisher from others of the same client_id."""
+        """The number that distinguishes this run of the publisher from others with the same client id."""
         return self._protocol.instance
 
     @property
     def acknowledged(self) -> int:
-        """The number up to which every publication has its answer; the first one has number `first_sequence`.
+        """The sequence number up to which all publications are acknowledged or rejected.
 
-        Of what was published with "none" the broker says so up to 50 ms later.
+        With `ack="none"`, it can lag by up to 50 ms.
         """
         return self._publishing.acknowledged
 
     @property
     def connected(self) -> bool:
-        """Whether there is a connection at this moment."""
+        """Whether the client is currently connected."""
         return self._protocol.state == "open"
 
     @property
     def closed(self) -> bool:
-        """Whether the client has ended, on purpose or not."""
+        """Whether the client has ended permanently, through `close` or an error."""
         return self._channel.failure is not None
 
     @property
     def reconnections(self) -> int:
-        """How many times the connection was renewed."""
+        """The number of times that the client has reconnected."""
         return max(0, self._connection.count - 1)
 
     @property
     def durable(self) -> bool:
-        """Whether the session outlives the connection."""
+        """Whether the client uses a durable session."""
         return self._protocol.durable is not None
 
     @property
     def sessions_lost(self) -> int:
-        """How many durable sessions of this client had ended before it came back, mostly as it was away for longer than
-        `expires`. Each was begun anew: its subscriptions were restored, and the notifications that waited were lost."""
+        """The number of times that the durable session had ended, usually by expiry, when the client reconnected.
+
+        Each time, the subscriptions were restored in a new session and the queued notifications were lost.
+        """
         return max(0, self._protocol.sessions - 1)
 
     @property
     def resumed(self) -> bool:
-        """Whether the broker already had the durable session when the present connection, or the last one, began."""
+        """Whether the latest connection resumed an existing durable session."""
         welcome = self._protocol.welcome
         return welcome is not None and welcome.resumed
 
     @property
     def held(self) -> Mapping[int, str]:
-        """Subscriptions of the durable session that an earlier program has opened and this one has not taken up: id ->
-        filter. What they match waits on the cluster's disk: take them up, or close them with `close_held`."""
+        """The filters, by id, of durable subscriptions that an earlier program opened and this one has not resumed.
+
+        Their notifications accumulate on the broker's disk until `subscribe` or `take_up` resumes them, or `close_held`
+        closes them.
+        """
         return {number: filter for number, (filter, _) in self._protocol.left_behind.items()}
 
     @property
     def limits(self) -> Limits:
-        """What a publication may be, as the present connection's broker said, or the last one's."""
+        """The size limits for a publication, as announced by the broker on the latest connection."""
         return self._packer.limits
 
     @property
     def unacknowledged(self) -> int:
-        """Publications that have a number and no answer yet, of whatever level."""
+        """The number of publications that have a sequence number and are not acknowledged yet."""
         return self._publishing.unacknowledged
 
     @property
     def rejected(self) -> int:
-        """Publications that the cluster refused; those with `ack="none"` are counted here alone."""
+        """The number of publications that the cluster rejected. With `ack="none"`, this is the only sign of one."""
         return self._publishing.rejected_count
 
     @property
     def not_kept(self) -> int:
-        """Publications with `valid_for` that the cluster delivered, but had no room to keep."""
+        """The number of publications with `valid_for` that the cluster delivered but could not retain."""
         return self._publishing.not_kept_count
 
     @property
     def dropped(self) -> Mapping[str, int]:
-        """Notifications that were dropped as this client did not keep up, by reason. A live view.
+        """A live view of the number of notifications dropped because this client was too slow, by reason.
 
-        Those that the broker dropped count once, however many subscriptions they match; those that this client did, as
-        nobody reads their stream, once for each such stream.
+        A notification dropped by the broker counts once. One dropped by the client counts once per unread stream.
         """
         return MappingProxyType(self._protocol.delivery.dropped)
 
     @property
     def disconnections(self) -> Mapping[str, int]:
-        """How often the broker ended the connection on purpose, by the code of its Bye. A live view.
+        """A live view of how often the broker has closed the connection, by reason code.
 
-        "slow" is for a client that did not keep up: a subscription with policy "disconnect" whose queue was full, one
-        with "block" that took nothing for long, or a socket that was not read.
+        The code "slow" means that a "disconnect" subscription's queue was full, a "block" subscription stalled for too
+        long, or the client stopped reading its socket.
         """
         return MappingProxyType(self._protocol.byes)
 
@@ -352,15 +361,18 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         state = "closed" if self.closed else self._protocol.state
         return f"Client({self._url!r}, client_id={self.client_id!r}, {state})"
 
-    # The end -----------------------------------------------------------------------------------------------------
+    # Lifecycle
 
     async def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
-        """Leave: send what was published, wait for the acknowledgements asked for, say goodbye.
+        """Send pending publications, wait for the requested acknowledgements, and disconnect.
 
-        end_session: a durable session ends, with its subscriptions and all it is owed. Without a connection at this
-                     moment it stays until it expires. A session that is not durable always ends.
-        timeout_s: how long to wait for these; what is not acknowledged then ends with ConnectionLostError.
-        Streams end after what they have queued. Closing again waits for the same end. Cancelled, it leaves at once.
+        Streams end after yielding their queued notifications. Calling this again is safe, and cancelling it disconnects
+        immediately.
+
+        Args:
+            timeout_s: How long to wait. Publish calls that are still unacknowledged then raise ConnectionLostError.
+            end_session: Whether to also delete the durable session with its subscriptions and notifications. If the
+                client is disconnected at that moment, the session remains until it expires.
         """
         connection, channel = self._connection, self._channel
         error = ConnectionLostError("the client is closed", reason_code="closed")
@@ -399,7 +411,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         super()._opened(welcome)
 
     async def _start(self) -> Client:
-        """Connect, once."""
+        """Start connecting unless already started, and wait for the first connection."""
         connection = self._connection
         if connection.supervisor is None and not self.closed:
             first, supervisor = connection.start()

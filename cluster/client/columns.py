@@ -1,4 +1,4 @@
-"""The notifications of a Notify frame, whose columns hold one value for each of them."""
+"""Decode and validate the columns of a Notify frame."""
 
 from __future__ import annotations
 
@@ -9,36 +9,35 @@ from cluster.errors import CodecError
 from cluster.wire.frames import Notify
 
 Run = tuple[str, int, int]
-"""(publisher, instance, microseconds since 1970) of a notification."""
+"""(publisher, instance, acceptance time in Unix microseconds) of a run of publications."""
 Key = tuple[str, int, int]
-"""(publisher, instance, sequence)."""
+"""The identity of a publication: (publisher, instance, sequence)."""
 
 
 class ReceivedNotification(NamedTuple):
-    """A notification before it is decoded.
-
-    numbers: of the subscriptions that match it, as a column of uint32.
-    counted: it counts against the credit of the present connection.
-    """
+    """One notification from a Notify frame, with its payload still encoded."""
 
     run: Run
     sequence: int
     payload: bytes
     numbers: bytes
+    """The matching subscription numbers, as a uint32 column."""
     counted: bool = True
+    """Whether it uses the current connection's credit."""
 
     @property
     def key(self) -> Key:
-        """What names the publication."""
+        """The publication's identity: (publisher, instance, sequence)."""
         return (*self.run[:2], self.sequence)
 
 
 def columns_of(
     frame: Notify,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
-    """Return per notification its run, sequence, number of bytes, and how many subscriptions match it.
+    """Return each notification's run, sequence number, payload size and number of matching subscriptions.
 
-    Raises: CodecError where the columns do not fit each other.
+    Raises:
+        CodecError: The columns are inconsistent.
     """
     count = len(frame.run) // 4
     try:
@@ -64,7 +63,7 @@ def without(
     numbers: bytes,
     payload: bytes,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...], bytes, bytes]:
-    """Return the columns without these places."""
+    """Return the columns without the notifications at the indices in `duplicates`."""
     kept = [place for place in range(len(of_run)) if place not in doubles]
     payloads = []
     ids = []
@@ -86,7 +85,7 @@ def without(
 
 
 def split(frame: Notify) -> list[ReceivedNotification]:
-    """Return the notifications of a frame, one by one. Raises CodecError where its columns do not fit."""
+    """Split a frame into individual notifications. Raises CodecError if its columns are inconsistent."""
     of_run, sequences, lengths, matches = columns_of(frame)
     result = []
     at = first = 0

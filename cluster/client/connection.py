@@ -1,13 +1,12 @@
-"""Keeps a client connected: tries the addresses in turn, follows the broker's word to another one, and moves there.
+"""Keep a client connected across failures, redirects and migrations.
 
-One task, the supervisor, keeps a connection: it tries the hosts in turn, with a delay that doubles from one failure
-to the next and is drawn at random from its upper half, so that many clients do not come back at once.
-Everything else happens in callbacks of the transport.
+A supervisor task tries the hosts in turn, with exponential backoff and jitter. Everything else happens in transport
+callbacks.
 
-    redirect    a durable session is kept by another connection point: the client goes there at once
-    move        the connection point is about to leave: the client goes on at another one, and keeps the former
-                connection for what still comes on it (`move.py`)
-    renewal     halfway to the end of its token, the client sends a new one on the open connection
+    redirect    another connection point stores the durable session, so the client reconnects there immediately
+    migration   the connection point is being removed, so the client connects to another one and keeps the old
+                connection until it has drained (`core/move.py`)
+    renewal     halfway through a token's remaining lifetime, the client sends a new one on the open connection
 """
 
 from __future__ import annotations
@@ -40,20 +39,19 @@ from cluster.errors import ConfigError, ConnectionLostError
 from cluster.wire.frames import TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
-"""From opening the transport to Welcome; longer, and the next host is tried. A connector may have a `patience_s`."""
+"""Time allowed from opening the transport until Welcome, unless the connector has its own `patience_s`."""
 PASSWORD_TIMEOUT_S = 10.0
-"""How long a function may take to return the password for one login."""
+"""Time allowed for a password function to return."""
 RENEWAL_S_MIN = 0.1
-"""The shortest wait before a renewal: the function may return the same token until that has nearly expired."""
+"""Minimum delay between token renewals, since a password function may keep returning an almost expired token."""
 NAMED_KEPT = 8
-"""How many older addresses a client remembers of those that the broker has named."""
+"""Maximum number of older redirect addresses that the client keeps as fallbacks."""
 STEADY_S = 10.0
-"""A connection that lived this long was a good one: the next delay starts small again."""
+"""A connection that lasted this long resets the backoff."""
 FORMER_S = 60.0
-"""How long the client waits, after moving, for what still comes from its former connection point."""
+"""How long a migrating client waits for its old connection to drain."""
 REDIRECTS_MAX = 3
-"""How often in a row a client follows a connection point's word that its durable session is elsewhere. After that it
-waits as after a failure."""
+"""Maximum consecutive redirects that the client follows before it backs off."""
 
 
 class Callbacks(NamedTuple):
@@ -67,9 +65,9 @@ class Callbacks(NamedTuple):
 
 
 class ClientConnection:
-    """The connections of one client, one after the other; while it moves there are two.
+    """Manages a client's successive connections. There are two at once during a migration.
 
-    connectors, resolve, reconnect, backoff_s, rng: as `Client` takes them. credentials: for each login.
+    `Client` and `connect` describe the arguments `connectors`, `resolve`, `reconnect`, `backoff_s` and `rng`.
     """
 
     def __init__(
@@ -93,36 +91,36 @@ class ClientConnection:
         self._resolve = resolve
         self._credentials = credentials
         self._password = ""
-        """For the login that is about to begin, and no longer."""
+        """The password for the next login, cleared as soon as it is sent."""
         self.reconnect = reconnect
         self._backoff_s = backoff_s
         self._rng = rng
         self.count = 0
-        """How many connections were opened."""
+        """The number of successful logins."""
         self.first: asyncio.Future[None] | None = None
-        """Done when the first connection is open, or will never be."""
+        """Resolved when the first login succeeds or the client ends."""
         self.supervisor: asyncio.Task[None] | None = None
         self.trouble: str = "no attempt was made"
-        """Why the last connection ended, or could not be opened."""
+        """Why the last connection ended or could not be opened."""
         self.error: Exception | None = None
-        """What the last attempt to open one has raised."""
+        """The exception raised by the last connection attempt, if any."""
         self.password_error: Exception | None = None
-        """What the program's function for the password has raised the last time; None if it has returned one."""
+        """The exception raised by the last call of the password function, if any."""
         self._redirected = ""
-        """The address that the broker has named for the durable session, until the client has tried it."""
+        """A redirect address for the durable session that has not been tried yet."""
         self._addresses: list[str] = []
-        """Where the broker has asked this client to move."""
+        """The addresses of a pending migration."""
         self._named: list[str] = []
-        """The addresses that the broker has named last: where to move, or where the durable session is."""
+        """The addresses from the broker's latest redirect or migration request."""
         self._former_named: list[str] = []
-        """The addresses that the broker has named before, the latest first."""
+        """Addresses from earlier redirects and migrations, newest first."""
         self._former: Link | None = None
-        """While the client moves: the connection to the connection point that it leaves."""
+        """During a migration, the connection to the old connection point."""
         self._former_handle: asyncio.TimerHandle | None = None
         self._renewal: asyncio.Task[None] | None = None
 
     def start(self) -> tuple[asyncio.Future[None], asyncio.Task[None]]:
-        """Begin to connect; return `first` and `supervisor`."""
+        """Start the supervisor task, and return `first` and `supervisor`."""
         loop = asyncio.get_running_loop()
         self.first = loop.create_future()
         self.supervisor = loop.create_task(self._supervise(), name=f"kittiwake client {self._protocol.client_id}")
@@ -161,11 +159,11 @@ class ClientConnection:
             self.supervisor.cancel()
 
     def url(self, given: str) -> str:
-        """Return where to connect the next time, of a client that was given this URL; see `Client.url`."""
+        """Return the URL `given`, extended with the addresses learned from the broker; see `Client.url`."""
         if not self._named:
             return given
         is_url = given.startswith((SCHEME, TLS_SCHEME))
-        addresses = parse_url(given) if is_url else []  # else the connector knows the way
+        addresses = parse_url(given) if is_url else []  # a custom connector has no URL
         former = map(parse_address, self._former_named)
         return join_url([*map(parse_address, self._named), *addresses, *former], tls=has_tls(given))
 
@@ -180,18 +178,18 @@ class ClientConnection:
             for _ in range(REDIRECTS_MAX):
                 if not self._redirected or self._channel.failure is not None:
                     break
-                # The session's home is the first to be asked from now on, and again at once.
+                # Follow the redirect immediately, and try that address first from now on.
                 named, self._redirected = self._redirected, ""
                 self.learn([named])
                 attempts = 1
                 opened, self.trouble = await self._connection(self._connectors[0])
             self._redirected = ""
             while self._addresses:
-                # Asked to move: there first, and at once.
+                # The broker requested a migration, so connect to its addresses without backoff.
                 opened, self.trouble = await self._move()
             if self._channel.failure is not None:
                 return
-            # A wrong certificate or a password that can't be one: another try would hardly do better.
+            # Retrying does not help against an untrusted certificate or an unusable password.
             hopeless = hopeless + 1 if isinstance(self.error, TlsError | ConfigError) else 0
             if self.count == 0 and hopeless >= len(self._connectors):
                 code = "tls" if isinstance(self.error, TlsError) else ConfigError.code
@@ -207,14 +205,14 @@ class ClientConnection:
             if opened and loop.time() - began >= STEADY_S:
                 failures = 0
             if opened and self._protocol.durable is not None:
-                attempts -= 1  # where it lives is where to look first
+                attempts -= 1  # retry the same host first, because it stores the durable session
             first, largest = self._backoff_s
             delay = min(largest, first * 2.0 ** min(failures, 30))
             failures += 1
             await asyncio.sleep(delay * (0.5 + self._rng.random() / 2))
 
     async def _move(self) -> tuple[bool, str]:
-        """Hold a connection to one of the addresses that the broker has named; return as `_connection`."""
+        """Try the migration addresses in turn until one accepts the login. Returns the same as `_connection`."""
         addresses, self._addresses = self._addresses, []
         opened, trouble = False, self.trouble
         for address in addresses:
@@ -224,7 +222,7 @@ class ClientConnection:
         return opened, trouble
 
     async def _connection(self, connector: Connector) -> tuple[bool, str]:
-        """Hold one connection for as long as it lasts; return whether the login succeeded, and why it ended."""
+        """Run one connection until it ends. Return whether the login succeeded, and why the connection ended."""
         self._channel.link = link = Link(self)
         self.error = None
         patience_s = getattr(connector, "patience_s", None) or ATTEMPT_TIMEOUT_S
@@ -237,7 +235,7 @@ class ClientConnection:
             except TimeoutError:
                 return False, f"no answer within {patience_s:g} s"
             except Exception as error:
-                # OSError as a rule; whatever else a stranger's connector raises is trouble of this attempt, too.
+                # Usually an OSError, but a custom connector can raise anything. Only this attempt fails.
                 self.error = error
                 return False, trouble_of(error)
             reason = await link.ended
@@ -245,13 +243,17 @@ class ClientConnection:
         finally:
             self._password = ""
             self._plan_renewal(None)
-            # On every way out, cancellation by close() alone left to flush its goodbye.
+            # Abort the link on every exit, except during a migration or when close() is still flushing its Goodbye.
             if self._channel.failure is None and not link.parted:
                 link.end("the attempt was given up")
 
     async def _read_password(self) -> str:
-        """Return the password for the next login. Raises ConfigError for one that can't be; OSError where the program's
-        function fails, whose own words may hold what is secret, so that only the kind of its error is named."""
+        """Return the password for the next login.
+
+        Raises:
+            ConfigError: The password is unusable.
+            OSError: The password function failed. Only the exception type is named, as its text may contain secrets.
+        """
         try:
             async with asyncio.timeout(PASSWORD_TIMEOUT_S):
                 password = await self._credentials.password()
@@ -264,7 +266,7 @@ class ClientConnection:
         return password
 
     def _plan_renewal(self, ends_in_ms: int | None) -> None:
-        """Replace the planned renewal. ends_in_ms: the time until the login ends; None for no renewal."""
+        """Reschedule the token renewal for a login that expires in `ends_in_ms`. None cancels it."""
         if self._renewal is not None:
             self._renewal.cancel()
             self._renewal = None
@@ -272,7 +274,7 @@ class ClientConnection:
             self._renewal = asyncio.create_task(self._renew(ends_in_ms / 1000))
 
     async def _renew(self, left_s: float) -> None:
-        """Send a new token when half of the time is over; if the function fails, after half of the rest."""
+        """Send a new token after half the remaining time. If fetching one fails, retry after half of the rest."""
         while True:
             left_s /= 2
             await asyncio.sleep(max(left_s, RENEWAL_S_MIN))
@@ -285,7 +287,7 @@ class ClientConnection:
                 return
 
     def _broken(self, error: BaseException) -> None:
-        """End the client after a broken invariant: whoever waits is told, and the event loop's handler logs it."""
+        """End the client after an internal error, so that pending calls fail instead of hanging."""
         failure = ConnectionLostError(f"a mistake in the client: {error!r}", reason_code="internal")
         failure.__cause__ = error
         self.stop(failure)
@@ -294,28 +296,28 @@ class ClientConnection:
         if not supervisor.cancelled() and (error := supervisor.exception()) is not None:
             self._broken(error)
 
-    # Called by a link --------------------------------------------------------------------------------------------
+    # LinkListener
 
     def made(self, link: Link) -> None:
-        """Log in, as the transport is open."""
+        """Send the login on the newly opened transport."""
         assert link is self._channel.link, "an attempt began before the last one was over"
         password, self._password = self._password, ""
         self._protocol.connection_made(self._credentials.user, password)
         self._channel.flush()
 
     def ended(self, link: Link) -> None:
-        """Note that nothing more comes on this link."""
+        """Handle the end of the current link, or of the old one during a migration."""
         if link is self._former:
             self._former_over()
         elif link is self._channel.link and self._channel.failure is None:
             self._protocol.connection_lost()
 
     def tick(self) -> bool:
-        """Count one heartbeat; return whether the broker has been heard of lately."""
+        """Count one heartbeat interval, and return whether the broker is still responsive."""
         return self._protocol.tick()
 
     def received(self, link: Link, data: bytes) -> None:
-        """Take what has come on a link, and do what it asks for."""
+        """Pass received bytes to the protocol, and act on the outcomes."""
         if link is self._former:
             self._former_received(link, data)
             return
@@ -361,7 +363,7 @@ class ClientConnection:
             self._ended(link, outcome)
 
     def learn(self, addresses: list[str]) -> None:
-        """Try these addresses first from now on: the connection points that the application knows may be gone."""
+        """Try these addresses first from now on, because the configured connection points may be gone."""
         former = dict.fromkeys(one for one in (*self._named, *self._former_named) if one not in addresses)
         self._named, self._former_named = addresses, list(former)[:NAMED_KEPT]
         self._connectors = [
@@ -370,10 +372,10 @@ class ClientConnection:
             *map(self._resolve, self._former_named),
         ]
 
-    # Moving ------------------------------------------------------------------------------------------------------
+    # Migration
 
     def _part(self, link: Link, addresses: list[str]) -> None:
-        """Begin to move to one of the addresses; the present connection stays open for what still comes on it."""
+        """Start migrating to one of the addresses, and keep the current connection open until it has drained."""
         self._addresses = addresses
         self.learn(addresses)
         self._former = link
@@ -399,7 +401,7 @@ class ClientConnection:
                 self._former.write(frames)
 
     def _former_over(self) -> None:
-        """End a move, as the former connection is over: deliver what the new one has brought meanwhile."""
+        """Finish a migration after the old connection has closed, by delivering the buffered notifications."""
         self._former = None
         if self._former_handle is not None:
             self._former_handle.cancel()

@@ -1,4 +1,4 @@
-"""Who logs in, and the secret for it: a password or a token, given as text or by a function."""
+"""A client's user name and its password or token, given as a string or a function."""
 
 from __future__ import annotations
 
@@ -11,18 +11,14 @@ from collections.abc import Awaitable, Callable
 from cluster.errors import ConfigError
 
 Password = str | Callable[[], str | Awaitable[str]]
-"""A secret, password or token; or a function, also an asynchronous one, that returns it for each connection."""
+"""A secret, password or token, or a synchronous or asynchronous function that returns one for each connection."""
 PASSWORD_BYTES_MAX = 7680
-"""The longest login that a broker can be set to take (8,192 bytes), without the longest names."""
+"""The largest configurable login frame (8,192 bytes), minus space for the user name and client id."""
 USER_VARIABLE, PASSWORD_VARIABLE = "KITTIWAKE_USER", "KITTIWAKE_PASSWORD"
 
 
 class Credentials:
-    """What a client says of itself when it logs in. Its `repr` does not show the password.
-
-    user:   "" if a certificate or token tells it, or nobody logs in.
-    renews: the password comes from a function, which may have a newer one the next time.
-    """
+    """A client's validated login credentials. The `repr` omits the password."""
 
     def __init__(self, user: str | None = None, password: Password | None = None) -> None:
         if user is not None and not (
@@ -30,25 +26,28 @@ class Credentials:
         ):
             raise ConfigError(f"user is {user!r}, it must be a name of 1 to 64 printable characters without a slash")
         self.user = user or ""
+        """Empty if a certificate or token identifies the user, or if the cluster has no users."""
         self.renews = callable(password)
+        """Whether the password comes from a function, and so can differ for each connection."""
         self._password = password if callable(password) else _checked("" if password is None else password)
 
     @property
     def has_password(self) -> bool:
-        """Whether there is a password to be kept secret."""
+        """Whether a password or a password function was given."""
         return self._password != ""
 
     async def password(self) -> str:
-        """Return the password for a connection that is about to begin.
+        """Return the password for the next connection. Exceptions from the password function propagate.
 
-        Raises: what the function raises; ConfigError if it does not return a text that can be one.
+        Raises:
+            ConfigError: The function returned an unusable password.
         """
         if not callable(self._password):
             return self._password
         if inspect.iscoroutinefunction(self._password):
             found = await self._password()
         else:
-            # It may ask a server or read a file: the event loop goes on meanwhile.
+            # Run it in a thread, because it may block on a server or a file.
             found = await asyncio.to_thread(self._password)
             if inspect.isawaitable(found):
                 found = await found
@@ -59,7 +58,7 @@ class Credentials:
 
 
 def _checked(password: object) -> str:
-    """Return a password without the line end that a file puts behind it. Raises ConfigError, and does not show it."""
+    """Validate a password and strip trailing newlines. Raises ConfigError, whose message omits the password."""
     if not isinstance(password, str):
         raise ConfigError(f"the password is of type {type(password).__name__}, it must be text")
     password = password.rstrip("\r\n")
@@ -73,7 +72,7 @@ def _checked(password: object) -> str:
 
 
 def from_environment(user: str | None, password: Password | None) -> tuple[str | None, Password | None]:
-    """Return user and password, in place of what a program does not give that of the environment."""
+    """Fill in a missing user or password from KITTIWAKE_USER and KITTIWAKE_PASSWORD."""
     return (
         os.environ.get(USER_VARIABLE) or None if user is None else user,
         os.environ.get(PASSWORD_VARIABLE) or None if password is None else password,
@@ -81,9 +80,10 @@ def from_environment(user: str | None, password: Password | None) -> tuple[str |
 
 
 def drawn_client_id(user: str, *, known_later: bool) -> str:
-    """Return a client id that nobody else has.
+    """Return a random client id.
 
-    known_later: a certificate or token says who the user is; the broker puts its name in front.
+    Args:
+        known_later: Whether a certificate or token identifies the user, so that the broker must prefix the user name.
     """
     number = secrets.token_hex(8)
     return f"{user}/{number}" if user or known_later else f"client-{number}"

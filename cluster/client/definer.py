@@ -1,4 +1,4 @@
-"""What a client offers to define, remove and list conditions (`docs/reference/conditions.md`)."""
+"""The methods of `Client` that define, remove and list conditions (docs/reference/conditions.md)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class DefiningClient:
-    """Asks the cluster about its conditions. A request is repeated after a lost connection, and outlives a cancel."""
+    """The part of `Client` that manages conditions. Requests survive a reconnect and are not undone by cancelling."""
 
     _channel: Channel
 
@@ -31,29 +31,45 @@ class DefiningClient:
         replace: bool = False,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
-        """Have the cluster run a rule and publish its results, until `undefine`. It takes all that is published after
-        this returns. Subscribers get the results with a filter such as `condition == 'NAME'`.
+        """Define a condition: a named rule that the cluster runs until `undefine`, publishing its results.
 
-        filter, rule: as in `subscribe`. Defining the same again changes nothing.
-        of:      names of conditions whose results it takes, in place of readings.
-        replace: a different condition of this name is replaced, and its state discarded; otherwise that is refused.
-        Raises: FilterError, RefusedError, ConnectionLostError.
+        The condition sees everything published after this returns. Subscribers receive its results with a filter such
+        as `condition == 'NAME'`. Repeating an identical definition changes nothing.
+
+        Args:
+            name: The condition's name.
+            filter: Selects the input, as in `subscribe`.
+            of: The names of conditions whose results are the input, instead of readings.
+            replace: Whether to replace a different condition with this name, discarding its state.
+            **rule: The rule keywords, as in `subscribe`.
+
+        Returns:
+            The condition as the cluster has stored it.
+
+        Raises:
+            FilterError: The filter or the rule is invalid.
+            RefusedError: The name is taken, the user lacks permission, or a limit is reached.
+            ConnectionLostError: The client has ended.
         """
         sources = [of] if isinstance(of, str) else list(of)
         frame = Define(0, "replace" if replace else "define", name, filter_text(filter, rule), sources)
         return (await self._ask_conditions(frame))[0]
 
     async def undefine(self, name: str) -> None:
-        """Remove a condition with its state and its valid results. An unknown name is no error.
+        """Remove a condition with its state and its retained results. An unknown name is not an error.
 
-        Raises: RefusedError while another condition takes its results, or if it is configured; ConnectionLostError.
+        Raises:
+            RefusedError: Another condition uses its results, or it is defined in the configuration.
+            ConnectionLostError: The client has ended.
         """
         await self._ask_conditions(Define(0, "remove", name))
 
     async def conditions(self) -> list[DefinedCondition]:
-        """Return the conditions and shared rules, by name; of a user who may not define all, its own.
+        """Return the conditions and shared rules, sorted by name. Without `define: all`, a user sees only their own.
 
-        Raises: RefusedError, ConnectionLostError.
+        Raises:
+            RefusedError: The cluster refused the request.
+            ConnectionLostError: The client has ended.
         """
         return await self._ask_conditions(Define(0, "list"))
 
@@ -61,7 +77,7 @@ class DefiningClient:
         from cluster.conditions.definition import check_request
 
         self._channel.check_open()
-        check_request(frame)  # here as well, as a malformed or oversized frame would end the connection
+        check_request(frame)  # checked locally, because a malformed or oversized frame would close the connection
         welcome = self._channel.protocol.welcome
         if welcome is not None and not welcome.defines:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")

@@ -1,26 +1,24 @@
-"""Delivers notifications: from Notify frames to the streams that the application reads; and counts what it has read.
+"""Dispatch notifications from Notify frames to the streams' inboxes, and track consumption for flow control.
 
-Each stream has an inbox. A notification goes, as one object, to the inbox of every subscription that matches, once per
-inbox. It is *consumed* when each of these has handed it out or was closed; the broker sends at most `window`
-notifications beyond those reported as consumed, which bounds what lies here.
+A notification is one object, added once to each inbox with a matching subscription. It is consumed when all these
+inboxes have handed it out or were closed. The broker sends at most `window` notifications beyond those reported as
+consumed, which bounds the client's memory. Unread streams are set aside so that they do not use up the window
+(`unread.py`).
 
-Three ways through, the fastest that is right:
+There are three dispatch paths:
 
-    alone    one inbox takes everything that can come: numbers are not decoded, not even split for one subscription
-    many     the numbers of a notification are looked up as bytes, so equal sets of matches are decoded once
-    wide     the client-wide stream is open and takes everything in place of the others
+    alone    one inbox receives everything, so subscription numbers are not decoded
+    many     subscription numbers are looked up as bytes, so each distinct set of matches is decoded once
+    wide     the client-wide stream is open and receives everything
 
-What nobody reads is set aside, so that it takes no credit from the other streams: see `unread.py`.
+Deduplication: after a failure, a publication can arrive twice. Each publisher's publications arrive in order, so one at
+or below that publisher's watermark is a duplicate. It is skipped and counts as consumed.
 
-Once: after a fault a publication may come a second time, on the same connection or the next one. Each publisher's come
-in order, so what is at or below the last sequence that came of it is a double; it is left out and counts as consumed.
+After a reconnect, the broker restarts its count, and queued notifications no longer use credit. To bound memory on a
+flapping connection, the client reduces its requested window by however much the queues exceed one window.
 
-After a reconnect the broker counts afresh: what still lies in the inboxes belongs to no credit. To stay bounded
-under a flapping connection, a connection that begins with more than a window lying here asks for that much less.
-
-Durable sessions. The broker brings again whatever is not acknowledged. A notification that still lies in an inbox keeps
-its credit then, and its copy is left out; see `positions.py`. A notification counts as taken when the application asks
-for the next one, not when it gets it. What else is particular to these sessions is in `durable.py`.
+In a durable session, the broker redelivers everything unacknowledged. A notification that is still queued keeps its
+credit and the copy is skipped (`positions.py`). It counts as consumed only when the application requests the next one.
 """
 
 from __future__ import annotations
@@ -46,18 +44,17 @@ KEPT_WINDOWS = 4
 """How many receive windows of notifications an unread stream may buffer."""
 _KEYS_KEPT = 4096
 _PUBLISHERS_KEPT = 100_000
-"""Whose last sequence is remembered; about 200 bytes each."""
+"""Maximum publishers tracked for deduplication, at about 200 bytes each."""
 
 
 class _Ended(msgspec.Struct):
-    """Why the broker has ended a subscription by itself."""
+    """The payload of an `ended` notification, which says why the broker stopped a rule."""
 
     code: str
     reason: str
     limit: int | None
 
     def error(self) -> RefusedError:
-        """Return what the application gets."""
         return RefusedError(self.reason, code=self.code, limit=self.limit)
 
 
@@ -65,57 +62,58 @@ _ended = msgspec.msgpack.Decoder(_Ended)
 
 
 class Delivery:
-    """The subscriber's data half of a client. Cost: O(1) a notification and inbox, about 0.3 µs each."""
+    """Routes notifications to inboxes and accounts for credit, in about 0.3 µs per notification and inbox."""
 
     def __init__(self, window: int) -> None:
         self.window = window
-        """Notifications that the broker may send beyond those reported as read; as told in the last Hello."""
+        """The receive window requested in the last Hello."""
         self._window_full = window
         self._step = max(1, window // 4)
         self.received = 0
-        """Notifications that came since the connection began."""
+        """The number of notifications received on this connection."""
         self.taken = 0
-        """Those of them that are consumed."""
+        """The number of received notifications that are consumed."""
         self.reported = 0
         self.report_at = self._step
-        """A report is due when `taken` reaches this."""
+        """A consumption report is due when `taken` reaches this value."""
         self.dropped: Counter[str] = Counter()
-        """Distinct notifications that the broker dropped, by reason."""
+        """The number of dropped notifications, by reason."""
         self.doubles = 0
-        """Notifications that came again after a fault and were left out."""
+        """The number of duplicate notifications that were skipped."""
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
         self.wide: Inbox | None = None
         self._served: dict[int, Served] = {}
-        """By subscription that was opened with initial="valid": which valid publications it has been given."""
+        """For each subscription with initial="valid", the retained publications that it has received."""
         self._served_in_context = ServedInContext()
         self.positions: Positions | None = None
-        """What is acknowledged of a durable session; None for any other session."""
+        """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
         """The inbox of durable subscriptions that an earlier program opened and this one has not claimed yet."""
         self.failures: dict[int, KittiwakeError] = {}
         """Why the broker ended unclaimed subscriptions, by subscription number."""
         self._inboxes: dict[int, Inbox] = {}
         self._stray: set[int] = set()
-        """Numbers whose inbox is closed and which the broker may still use."""
+        """Subscription numbers whose inbox is closed, but for which the broker may still send notifications."""
         self._detached: list[Inbox] = []
-        """Closed inboxes that are not empty."""
+        """Closed inboxes that still hold notifications."""
         self._stale = True
-        """The next three attributes no longer fit the inboxes. The next frame derives them again, and not each change,
-        as ten thousand subscriptions may come at once."""
+        """Whether the next three caches need rebuilding. This is done lazily, as subscriptions can open in
+        thousands.
+        """
         self._alone: Inbox | None = None
         self._alone_numbers: tuple[int, ...] | None = None
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
-        """The ids of a set of matches, where they go, and how many of these inboxes share the credit."""
+        """Maps encoded subscription numbers to (ids, target inboxes, number of those inboxes that use credit)."""
         self.set_aside_any = False
         """Whether any inbox is set aside."""
         self._heavy = False
         self._received_before = 0
-        """`received` at the last call of `weigh`."""
+        """The value of `received` at the last call of `weigh`."""
 
-    # Inboxes -----------------------------------------------------------------------------------------------------
+    # Inboxes
 
     def open(self, number: int, inbox: Inbox, *, valid: bool = False) -> None:
-        """Send what matches subscription `number` to the inbox from now on; with `valid`, first what is valid."""
+        """Route subscription `number` to the inbox. With `valid`, also deduplicate its retained publications."""
         if valid:
             self._served[number] = Served()
         self._inboxes[number] = inbox
@@ -123,12 +121,14 @@ class Delivery:
         self._stale = True
 
     def follow_context(self, number: int) -> None:
-        """Take note that the filter of an open subscription has `$names`."""
+        """Record that a subscription's filter uses `$names`, which changes how retained publications are
+        deduplicated.
+        """
         if number in self._served:
             self._served_in_context.numbers.add(number)
 
     def forget(self, number: int) -> None:
-        """Forget a subscription's number, which the broker does not use any more."""
+        """Remove a subscription number that the broker no longer uses."""
         self._stray.discard(number)
         self._served_in_context.numbers.discard(number)
         self._served.pop(number, None)
@@ -138,7 +138,7 @@ class Delivery:
         self._stale = True
 
     def detach(self, inbox: Inbox) -> None:
-        """Send the inbox nothing more; what lies in it may still be taken."""
+        """Stop routing notifications to the inbox. Those already queued can still be read."""
         inbox.closed = True
         for number in inbox.numbers:
             if self._inboxes.pop(number, None) is not None:
@@ -150,12 +150,12 @@ class Delivery:
         self._stale = True
 
     def close(self, inbox: Inbox) -> None:
-        """Detach the inbox and throw away what lies in it; its credit is released."""
+        """Detach the inbox, discard its notifications and release their credit."""
         wide = self.wide is inbox
         self.detach(inbox)
         for notification in (*inbox.queue, *(inbox.returned or ())):
             if notification._positions is None or wide:
-                # What the client-wide stream leaves of a durable session comes again with the next connection.
+                # Durable notifications left in the client-wide stream stay unacknowledged, and are redelivered later.
                 self.took(notification, again=wide)
             else:
                 notification._holders -= 1
@@ -166,22 +166,22 @@ class Delivery:
         self._detached = [other for other in self._detached if other.queue]
 
     def inbox_of(self, number: int) -> Inbox | None:
-        """Return where the number's notifications go; None when it is closed here."""
+        """Return the subscription's inbox, or None if it is closed locally."""
         return self._inboxes.get(number)
 
     def awaits_valid(self, number: int) -> bool:
-        """Tell whether valid publications are still to come for a subscription."""
+        """Return whether more retained publications are expected for a subscription."""
         served = self._served.get(number)
         return served is not None and not served.complete
 
     def open_wide(self, inbox: Inbox) -> None:
-        """Send everything to this inbox and nothing to the others, until it is closed."""
+        """Route all notifications to this inbox instead of the others, until it is closed."""
         assert self.wide is None, "a client-wide stream is open"
         self.wide = inbox
         self._stale = True
 
     def abandon(self) -> None:
-        """Forget every inbox, at the end of the client; what lies in them may still be taken."""
+        """Drop all routes when the client ends. Queued notifications can still be read."""
         self._inboxes.clear()
         self._served.clear()
         self._stray.clear()
@@ -203,11 +203,11 @@ class Delivery:
         if self._alone is not None and len(numbers) == 1:
             self._alone_numbers = tuple(numbers)
 
-    # Streams that nobody reads -----------------------------------------------------------------------------------
+    # Unread streams
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The inboxes that get notifications, each once; `left_behind` also while it only gives back."""
+        """The distinct inboxes that receive notifications, plus `left_behind` while it is giving some back."""
         inboxes = dict.fromkeys(self._inboxes.values())
         if self.left_behind is not None and self.left_behind.returned is not None:
             inboxes[self.left_behind] = None
@@ -215,7 +215,7 @@ class Delivery:
 
     @property
     def full_window(self) -> int:
-        """The window that the application has asked for; `window` may be smaller for one connection."""
+        """The receive window that the application configured. A connection's `window` may be smaller."""
         return self._window_full
 
     @property
@@ -225,18 +225,18 @@ class Delivery:
 
     @property
     def _lying(self) -> int:
-        """How many unread notifications use up credit."""
+        """The number of unread notifications that use credit."""
         return self.received - self.taken if self.positions is None else self.positions.outstanding
 
     @property
     def crowded(self) -> bool:
-        """Whether unread notifications use up half of the credit or more."""
+        """Whether unread notifications use at least half of the receive window, by count or by bytes."""
         return self._heavy or 2 * self._lying >= self.window
 
     def weigh(self, flight_bytes: int) -> None:
-        """Find out whether unread notifications use up half of the credit in bytes.
+        """Determine whether unread notifications use at least half of the byte limit `flight_bytes`.
 
-        Counted only if nothing has come since the last call, as counting takes long.
+        Summing their sizes is slow, so it is done only if nothing has arrived since the last call.
         """
         still, self._received_before = self.received == self._received_before, self.received
         self._heavy = False
@@ -246,24 +246,25 @@ class Delivery:
             self._heavy = 2 * size >= flight_bytes
 
     def set_aside(self, inbox: Inbox) -> None:
-        """Set an inbox aside: what lies in it, and what still comes for it, uses no credit."""
+        """Set an inbox aside, so that its queued and future notifications use no credit."""
         for notification in inbox.queue:
             self.took(notification)
         inbox.aside = self.set_aside_any = True
         self._stale = True
 
     def share_again(self, inbox: Inbox) -> None:
-        """Undo `set_aside`: what comes for the inbox uses the common credit again."""
+        """Undo `set_aside`, so that the inbox's future notifications use the shared credit again."""
         inbox.aside = False
         self.set_aside_any = any(one.aside for one in self._inboxes.values())
         self._stale = True
 
-    # Credit ------------------------------------------------------------------------------------------------------
+    # Credit
 
     def took(self, notification: Notification, *, again: bool = False) -> None:
-        """Note that one inbox has handed the notification out. (`Stream.__anext__` has this inlined.)
+        """Record that one inbox has handed out the notification. `Stream.__anext__` inlines this.
 
-        again: it was thrown away unseen, so a durable session has to bring it again.
+        Args:
+            again: Whether it was discarded unread, so that a durable session must redeliver it.
         """
         notification._holders -= 1
         if notification._holders == 0:
@@ -272,26 +273,26 @@ class Delivery:
                 notification._positions.took(notification.position, again=again)
 
     def report(self) -> int | None:
-        """Return the count to report now, None when there is nothing new."""
+        """Return the consumed count to report, or None if it has not changed."""
         if self.taken == self.reported:
             return None
         self.told()
         return self.taken
 
     def told(self) -> None:
-        """Note that everything taken so far has been reported."""
+        """Record that the current consumed count has been reported."""
         self.reported = self.taken
         self.report_at = self.taken + self._step
 
     @property
     def at_rest(self) -> bool:
-        """Whether everything that came is read and reported, so that nothing is left to report until more comes."""
+        """Whether every received notification is consumed and reported."""
         if self.positions is not None:
             return self.positions.at_rest
         return self.received == self.taken == self.reported
 
     def connecting(self) -> int:
-        """Begin a connection, on which what already lies here uses no credit; return the window to ask for."""
+        """Reset the credit counters for a new connection, and return the receive window to request."""
         if self.positions is not None:
             self.positions.connecting()
             self.received = self.taken = self.reported = 0
@@ -300,7 +301,7 @@ class Delivery:
         return self._connecting()
 
     def session_began(self, positions: Positions) -> None:
-        """Begin another durable session; what lies in the inboxes belongs to the one before."""
+        """Start a new durable session. Notifications that are already queued belong to the previous one."""
         self._connecting()
         self.window = self._window_full
         self._step = max(1, self.window // 4)
@@ -328,10 +329,10 @@ class Delivery:
         self.report_at = self._step
         return self.window
 
-    # From the broker ---------------------------------------------------------------------------------------------
+    # Incoming frames
 
     def drop(self, frame: Dropped) -> None:
-        """Count what the broker dropped."""
+        """Count the notifications that the broker reports as dropped."""
         if self.positions is not None:
             self.positions.gone(struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions))
         if not frame.notifications:
@@ -343,15 +344,16 @@ class Delivery:
                 inbox.dropped[frame.reason] += count
 
     def notify(self, frame: Notify) -> set[Inbox]:
-        """Put the frame's notifications into the inboxes; return those that got some.
+        """Dispatch a frame's notifications, and return the inboxes that received any.
 
-        Raises: CodecError where the columns do not fit each other; nothing is delivered then.
+        Raises:
+            CodecError: The frame's columns are inconsistent. Nothing is delivered.
         """
         of_run, sequences, lengths, matches = columns_of(frame)
         payload, numbers = frame.payload, frame.numbers
         self.received += len(of_run)
         if frame.positions or self.positions is not None:
-            # What comes again is to come, flagged; what is no more than a double the broker has left out.
+            # The broker deduplicates durable sessions, so watermarks must not filter out its redeliveries.
             return self._notify_durable(frame, of_run, sequences, lengths, matches)
         if frame.facts:
             return self.notify_told(frame, counted=True)
@@ -432,7 +434,7 @@ class Delivery:
                     inbox.queue.append(notification)
                 touched.update(inboxes)
             if not holders:
-                self.taken += 1  # nobody reads it, or its subscription is closed here, as the broker will know soon
+                self.taken += 1  # its streams are all set aside or closed, so it counts as consumed
             position = end
             first = last
         if self.set_aside_any:
@@ -502,10 +504,10 @@ class Delivery:
         return touched
 
     def notify_valid(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
-        """Put valid publications that the subscription has not been given yet into its inbox; return as `notify`.
+        """Dispatch the retained publications that the subscription has not received yet. Otherwise like `notify`.
 
-        counted: it came on the present connection's credit, and is counted as received already.
-        Raises: CodecError where the columns do not fit each other; nothing is delivered then.
+        Args:
+            counted: Whether the frame uses the current connection's credit, and is already included in `received`.
         """
         count = len(frame.run) // 4
         try:
@@ -526,18 +528,17 @@ class Delivery:
             elif counted:
                 self.pass_over()
         if served is not None and frame.number in self._served_in_context.numbers:
-            served.complete = False  # each change of context begins another series
+            served.complete = False  # each context change starts a new series
         if served is not None and frame.last:
             served.complete = True
             if frame.number in self._inboxes:
-                touched.add(self._inboxes[frame.number])  # `caught_up` waits for this, also if nothing was valid
+                touched.add(self._inboxes[frame.number])  # wakes `caught_up` even if the series was empty
         return touched
 
     def notify_told(self, frame: Notify, *, counted: bool) -> set[Inbox]:
-        """Put what the rules of subscriptions tell into their inboxes; return as `notify`. counted: as in `deliver`.
+        """Dispatch rule results like `notify`, but without deduplication. See `deliver` for `counted`.
 
-        It may be an older publication, or one that has come before, so its sequence says nothing here.
-        Raises: CodecError where the columns do not fit each other; nothing is delivered then.
+        A rule may emit an old publication, or the same one twice, so watermarks do not apply.
         """
         ones = split(frame)
         if len(frame.facts) != len(ones):
@@ -552,7 +553,7 @@ class Delivery:
         return touched
 
     def _end_rule(self, numbers: bytes, payload: bytes) -> set[Inbox]:
-        """Note why the broker has ended a subscription; return the inbox whose stream has to end."""
+        """Record why the broker ended a subscription, and return the inbox whose stream must end."""
         number, error = decode_numbers(numbers)[0], decode(_ended, payload).error()
         inbox = self._inboxes.get(number)
         if inbox is None:
@@ -564,7 +565,7 @@ class Delivery:
         return {inbox}
 
     def former_came(self) -> None:
-        """Note that nothing more comes from the former session of a client that has moved."""
+        """Record that the old connection of a migrating client has closed."""
         if self._served:
             came = self.watermarks.copy()
             for served in self._served.values():
@@ -581,7 +582,7 @@ class Delivery:
         initial: bool = False,
         facts: Facts | None = None,
     ) -> set[Inbox]:
-        """Put one notification into its inboxes; return them. counted: it came on the present connection's credit."""
+        """Dispatch one notification and return its inboxes. `counted`: it uses the current connection's credit."""
         if self._stale:
             self._derive()
         if self._served_in_context.numbers and facts is None:
@@ -595,7 +596,7 @@ class Delivery:
         holders = sum(not inbox.aside for inbox in chosen) if counted else 0
         if not holders:
             self.taken += counted
-        # Off the credit, `took` counts below 0 and never meets it.
+        # With 0 holders, `took` decrements below 0 and so never counts the notification as consumed.
         initial = initial or (facts is not None and facts.initial)
         notification = Notification(run, sequence, payload, ids, holders, initial=initial, _facts=facts)
         for inbox in chosen:
@@ -605,17 +606,17 @@ class Delivery:
         return set(chosen)
 
     def pass_over(self, count: int = 1) -> None:
-        """Count notifications that came twice on the present connection: not delivered, but counted as read."""
+        """Count duplicates on the current connection as consumed, without delivering them."""
         self.taken += count
         self.doubles += count
 
     def hold(self, count: int) -> None:
-        """Count notifications that have come on the present connection, and are delivered or left out later."""
+        """Count notifications as received that are delivered or skipped later."""
         self.received += count
 
     def _look_up(self, key: bytes) -> tuple[tuple[int, ...], tuple[Inbox, ...], int]:
         ids = decode_numbers(key)
-        # dict as an ordered set: the order of delivery does not depend on hashes.
+        # A dict serves as an ordered set, which keeps the delivery order deterministic.
         inboxes = dict.fromkeys(inbox for inbox in map(self._inboxes.get, ids) if inbox is not None)
         if len(self._keys) >= _KEYS_KEPT:
             self._keys.clear()

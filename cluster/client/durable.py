@@ -1,11 +1,11 @@
-"""What only a durable session's streams do: give unread notifications back to the cluster, and take up what was left.
+"""Move a durable session's unread notifications between inboxes, or back to the broker.
 
-    give back   A stream that nobody reads is set aside (`unread.py`). What lies in it unread goes back to the cluster's
-                disk; until the broker has confirmed that, it is kept here, with all that still comes for the stream.
-    take up     The subscriptions that an earlier program has left, and this one has not opened yet, share one inbox,
-                `left_behind`. Who opens one of them gets what has come for it.
+    give back   When an unread stream is set aside (`unread.py`), its notifications return to the broker's disk. They
+                are kept in `Inbox.returned`, with any new arrivals, until the broker confirms.
+    take up     An earlier program's subscriptions share the inbox `left_behind` until this program resumes them.
+                Resuming one moves its notifications to the new stream's inbox.
 
-Both can happen at once: the heirs of `left_behind`, while that gives back, get everything again from the broker.
+If a subscription is resumed while `left_behind` is giving back, the broker redelivers all its notifications.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class DurableInboxes:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
-        """(inbox, numbers): subscriptions taken up while `left_behind` was giving their notifications back."""
+        """(inbox, subscription numbers) that were resumed while `left_behind` was giving its notifications back."""
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session, in which no inbox is set aside."""
@@ -36,9 +36,10 @@ class DurableInboxes:
             delivery.share_again(inbox)
 
     def give_back(self, inboxes: Collection[Inbox]) -> list[int]:
-        """Begin to give the unread notifications of these inboxes back to the broker; `given_back` ends that.
+        """Start returning these inboxes' unread notifications to the broker. `given_back` completes the step.
 
-        Returns: the positions of the other notifications that are not settled, which the application has or will get.
+        Returns:
+            The positions of all other unacknowledged notifications, which the client keeps.
         """
         assert self._delivery.positions is not None, "a session that is not durable"
         unread: set[int] = set()
@@ -46,12 +47,12 @@ class DurableInboxes:
             inbox.aside = self._delivery.set_aside_any = True
             inbox.returned = deque((*(inbox.returned or ()), *inbox.queue))
             inbox.queue.clear()
-            inbox.head = None  # which nobody has taken
+            inbox.head = None  # so that emptying the queue does not count as reading
             unread.update(notification.position for notification in inbox.returned)
         return [position for position in self._delivery.positions.unsettled() if position not in unread]
 
     def given_back(self, inbox: Inbox) -> None:
-        """Forget what an inbox was giving back: the broker has confirmed that it has it."""
+        """Discard an inbox's returned notifications, after the broker has confirmed that it keeps them."""
         returned, inbox.returned = inbox.returned or (), None
         for notification in returned:
             notification._holders -= 1
@@ -63,7 +64,7 @@ class DurableInboxes:
                 self.given_back(heir)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
-        """Put back what these inboxes were giving back: the broker does not take it, or has another session."""
+        """Requeue the returned notifications, because the broker refused them or the session was replaced."""
         for inbox in inboxes:
             if inbox.returned is not None:
                 inbox.queue.extendleft(reversed(inbox.returned))
@@ -76,14 +77,14 @@ class DurableInboxes:
                 self._hand_on(former, numbers, heir)
 
     def leave_behind(self, numbers: Iterable[int]) -> None:
-        """Keep what comes for these subscriptions until they are taken up."""
+        """Route these subscriptions to the `left_behind` inbox until they are resumed."""
         if self._delivery.left_behind is None:
             self._delivery.left_behind = Inbox()
         for number in numbers:
             self._delivery.open(number, self._delivery.left_behind)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
-        """Give these subscriptions, which were left behind, to an inbox, with the notifications that have come."""
+        """Move these subscriptions and their notifications from `left_behind` to the inbox."""
         former = self._delivery.left_behind
         assert former is not None, "nothing was left behind"
         for number in numbers:
@@ -91,15 +92,15 @@ class DurableInboxes:
             inbox.failure = self._delivery.failures.pop(number, inbox.failure)
             self._delivery.open(number, inbox)
         if former.returned is not None:
-            # All of it comes again, and what is on its way already is not to come before it.
+            # The broker will redeliver everything, so notifications already in flight must not overtake that.
             inbox.returned = inbox.returned or deque()
             self._heirs.append((inbox, numbers))
         self._hand_on(former, numbers, inbox)
 
     def collect(self, wide: Inbox) -> None:
-        """Move everything that is unread to the client-wide stream, in the order of positions.
+        """Move all unread notifications to the client-wide inbox, in position order.
 
-        The backlog of a resumed session arrives right after the login, so often before that stream is opened.
+        A resumed session's backlog arrives right after the login, often before the application opens that stream.
         """
         unread: dict[int, Notification] = {}
         for inbox in self._delivery.inboxes:
@@ -108,12 +109,12 @@ class DurableInboxes:
                 unread[id(notification)] = notification
             inbox.queue.clear()
             inbox.head = None
-        # What is left of a session that has ended comes first: the positions of its successor begin again.
+        # Notifications from an ended session go first, because the new session restarts the positions.
         current = self._delivery.positions
         wide.queue.extend(sorted(unread.values(), key=lambda one: (one._positions is current, one.position)))
 
     def _hand_on(self, former: Inbox, numbers: Collection[int], inbox: Inbox) -> None:
-        """Move what lies in `former` for these subscriptions to the inbox, in the order of positions."""
+        """Move these subscriptions' notifications from `former` to the inbox, in position order."""
         rest = []
         came = list(inbox.queue)
         for notification in former.queue:
@@ -129,4 +130,4 @@ class DurableInboxes:
         inbox.queue.extend(sorted(came, key=lambda one: one.position))
         former.queue.clear()
         former.queue.extend(rest)
-        former.head = None  # which was taken up, and not read
+        former.head = None  # so that the move does not count as reading

@@ -1,4 +1,4 @@
-"""Turns a filter in any spelling, and the rule that may follow it, into the text that goes on the wire."""
+"""Convert a filter in any form, and its optional rule, to the text that is sent to the broker."""
 
 from __future__ import annotations
 
@@ -16,14 +16,16 @@ THEN = "then"
 
 
 def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> str:
-    """Return the filter as text. rule: keywords of a rule, as `cluster/folding/keywords.py` has them.
+    """Return the text of a filter, followed by the rule that the keywords in `rule` describe.
 
-    A string goes as it is, and is judged by the broker alone: a client older than the broker does not stand in the
-    way of what the broker understands. Raises: FilterError for the other spellings when they are malformed.
+    A plain string is sent unchanged and validated only by the broker, so old clients can use newer filter syntax.
+
+    Raises:
+        FilterError: A filter in another form, or the rule, is malformed.
     """
     if isinstance(filter, str) and not rule:
         return filter
-    # Imported here: an application that writes its filters as text never loads the language.
+    # Imported lazily, so that applications with only text filters never load the parser.
     from cluster.language import as_filter
 
     if isinstance(filter, str) and filter.startswith("{"):
@@ -46,7 +48,7 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
 
 
 def has_shared_rule(text: str) -> bool:
-    """Tell whether the text of a subscription has a rule with the option `shared`."""
+    """Return whether a subscription's text has a rule with the option `shared`."""
     if "shared" not in text.lower():
         return False
     from cluster.folding.subscription import is_shared
@@ -55,7 +57,7 @@ def has_shared_rule(text: str) -> bool:
 
 
 def _document(text: str) -> dict[str, Any]:
-    """Return a filter in JSON form, which was written as text."""
+    """Parse a filter given as a JSON string."""
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError) as error:
@@ -63,7 +65,7 @@ def _document(text: str) -> dict[str, Any]:
 
 
 def split_rule(text: str) -> tuple[str, str]:
-    """Return the filter of a text, and the rule behind `then`; "" without one, or where the text is no filter."""
+    """Split a subscription's text into its filter and its rule. The rule is "" if absent or if parsing fails."""
     if THEN not in text.lower():
         return text, ""
     from cluster.language.text import filter_and_rule
@@ -76,7 +78,7 @@ def split_rule(text: str) -> tuple[str, str]:
 
 
 def has_names(text: str) -> bool:
-    """Tell whether a filter has `$names`."""
+    """Return whether a filter uses `$names`."""
     if "$" not in text:
         return False
     from cluster.language.context import names_in

@@ -1,4 +1,4 @@
-"""What one stream has yet to hand out, and what is known of how it is read."""
+"""The notification queue of one stream."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ UNREAD = "unread"
 
 
 class Inbox:
-    """The notifications that one stream has yet to hand out.
+    """One stream's queue of unread notifications, and the state used to detect that it is not being read.
 
-    queue:     the notifications; the stream takes them from the left and calls `Delivery.took`.
-    dropped:   how many notifications of this stream's subscriptions were dropped, by reason.
-    numbers:   the subscriptions that the stream serves; kept by Delivery.
-    policy, attribute: the name of their policy, and the attribute that latest_per_key goes by.
-    aside:     the stream is set aside, as nobody reads it: it takes no credit from the others (`unread.py`).
-    returned:  only in a durable session: notifications that are being given back to the broker; None when none are.
-    head, idle, was_read: what `Unread` saw at its last look: the first notification in the queue, for how many looks
-               it has been the same, and whether any notification was ever taken.
-    overflows: the stream has stood still for `patience` looks, and now loses what it has no room for, whatever its
-               policy.
-    told:      the log has said that nobody reads the stream.
-    failure:   why the broker has ended a subscription of the stream by itself; None while it goes on.
+    Attributes:
+        queue: The stream pops notifications from the left and passes them to `Delivery.took`.
+        dropped: The number of dropped notifications, by reason.
+        numbers: The stream's subscription numbers, maintained by `Delivery`.
+        attribute: The key attribute of a `latest_per_key` policy.
+        aside: Whether the stream is set aside as unread, and so uses no shared credit (`unread.py`).
+        returned: Durable notifications that are being given back to the broker, or None.
+        head: The first queued notification at the last inspection.
+        idle: The number of inspections for which `head` has not changed.
+        was_read: Whether an inspection has ever seen the stream make progress.
+        overflows: Whether the stream was idle for `patience` inspections, and now drops regardless of its policy.
+        warned: Whether a warning about the unread stream was logged.
+        failure: Why the broker ended one of the stream's subscriptions, or None.
     """
 
     __slots__ = (
@@ -54,7 +55,7 @@ class Inbox:
         try:
             parsed = policy_of(policy)
         except PolicyError:
-            parsed = policy_of(BLOCK)  # the broker refuses it in a moment
+            parsed = policy_of(BLOCK)  # the broker will refuse the subscription
         self.policy, self.attribute = parsed.name, parsed.attribute or ""
         self.aside = self.overflows = self.told = self.was_read = False
         self.failure: KittiwakeError | None = None
@@ -68,7 +69,7 @@ class Inbox:
         return self.policy not in (BLOCK, DISCONNECT)
 
     def shed(self, most: int, totals: Counter[str]) -> None:
-        """Drop what is over the limit in a stream that is set aside, after something has come for it."""
+        """Apply the policy to a set-aside stream with more than `most` notifications. Drops also count in `totals`."""
         queue = self.queue
         if len(queue) <= most or not (self.lossy or self.overflows):
             return
@@ -79,7 +80,7 @@ class Inbox:
             return
         if self.policy == LATEST_PER_KEY:
             self._outdate(totals)
-            most -= most // 4  # so that it is not gone through again with each that comes
+            most -= most // 4  # leave headroom, so that the queue is not scanned on every arrival
         if len(queue) > most:
             reason = UNREAD if self.overflows else DROP_OLDEST
             while len(queue) > most:
@@ -88,12 +89,12 @@ class Inbox:
         self.head = queue[0]
 
     def _outdate(self, totals: Counter[str]) -> None:
-        """Leave only the newest for each value of the attribute."""
+        """Keep only the newest notification for each value of the key attribute."""
         known: set[tuple[bool, object]] = set()
         kept: deque[Notification] = deque()
         for notification in reversed(self.queue):
             value = notification.attributes.get(self.attribute)
-            key = (isinstance(value, bool), value)  # to Python True is 1
+            key = (isinstance(value, bool), value)  # distinguishes True from 1
             if key in known:
                 self._count(totals, LATEST_PER_KEY)
             else:

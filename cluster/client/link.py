@@ -1,4 +1,4 @@
-"""One connection of a client: from the transport's callbacks to one future that says how it ended."""
+"""One transport connection of a client, with its heartbeat timer."""
 
 from __future__ import annotations
 
@@ -25,12 +25,7 @@ class LinkListener(Protocol):
 
 
 class Link(asyncio.Protocol):
-    """The asyncio protocol of one attempt to connect. Three futures say how far it got:
-
-    opened: True once the login succeeded, False when the link ended before.
-    ended:  the reason why the link is over; the client is told nothing more afterwards.
-    gone:   done when the transport is closed, or if there never was one.
-    """
+    """The asyncio protocol of one connection attempt."""
 
     def __init__(self, listener: LinkListener) -> None:
         loop = asyncio.get_running_loop()
@@ -40,11 +35,15 @@ class Link(asyncio.Protocol):
         self._heartbeat: asyncio.TimerHandle | None = None
         self._over = False
         self._heard = False
-        """Something has come from the broker."""
+        """Whether any bytes have arrived from the broker."""
         self.parted = False
+        """Whether this is the old connection of a migrating client."""
         self.opened: asyncio.Future[bool] = loop.create_future()
+        """Resolves to True after the login, or to False if the link ends first."""
         self.ended: asyncio.Future[str] = loop.create_future()
+        """Resolves to the reason why the link ended."""
         self.gone: asyncio.Future[None] = loop.create_future()
+        """Resolves when the transport is closed, or when the link ends without ever having one."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport  # type: ignore[assignment]  # a stream's, as data_received is for these alone
@@ -68,14 +67,14 @@ class Link(asyncio.Protocol):
         self.end(reason)
 
     def write(self, frames: list[bytes]) -> None:
-        """Hand the frames to the transport, whose buffer takes all of it: windows bound what there can be."""
+        """Write the frames. The flow control windows bound the transport's buffer."""
         transport = self._transport
-        # A transport that is closing tells so in a moment; what would be lost in it is kept for the next link anyway.
+        # Skipping a closing transport is safe: unacknowledged frames are retransmitted on the next link.
         if transport is not None and not self._over and not transport.is_closing():
             transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
     def part(self) -> None:
-        """Keep the connection for what still comes on it, while the client goes on at another connection point."""
+        """Let the supervisor open a new connection, while this one keeps receiving during a migration."""
         self.parted = True
         if self._heartbeat is not None:
             self._heartbeat.cancel()
@@ -83,7 +82,7 @@ class Link(asyncio.Protocol):
             self.ended.set_result("the connection point is about to leave")
 
     def start_heartbeat(self, interval_s: float) -> None:
-        """Check at every interval that the broker has sent something; end the link if it is silent."""
+        """Check the broker's liveness at every interval, and end the link if it stays silent."""
         self._heartbeat = self._loop.call_later(interval_s, self._beat, interval_s)
 
     def _beat(self, interval_s: float) -> None:
@@ -93,7 +92,7 @@ class Link(asyncio.Protocol):
             self.end(f"nothing was heard of the broker for {3 * interval_s:g} s")
 
     def end(self, reason: str, *, flush: bool = False) -> None:
-        """End the link; with flush what was written is still sent, otherwise it is thrown away."""
+        """End the link. With `flush`, buffered writes are still sent; otherwise they are discarded."""
         if self._transport is not None and not self._transport.is_closing():
             if flush:
                 self._transport.close()
@@ -113,6 +112,6 @@ class Link(asyncio.Protocol):
             self.gone.set_result(None)
 
     def abort(self) -> None:
-        """Throw away what a flushing end has not sent yet."""
+        """Close the transport immediately, discarding writes that are still being flushed."""
         if self._transport is not None:
             self._transport.abort()

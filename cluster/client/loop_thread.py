@@ -1,4 +1,4 @@
-"""The thread in which a client runs for a program without an event loop, and how publications get there."""
+"""The blocking client's event loop thread, and the queue that carries publications to it."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ T = TypeVar("T")
 
 GATHERED_MAX = 4 * CHUNK_COUNT_MAX
 GATHERED_BYTES_MAX = 4 * CHUNK_BYTES_MAX
-"""What `Crossing` holds at most."""
+"""The capacity of a `Crossing` queue, in publications and in bytes."""
 
 
 class LoopThread:
-    """An event loop in a daemon thread, until `stop`."""
+    """Runs an event loop in a daemon thread until `stop` is called."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         self._pid = os.getpid()
         self._lock = threading.Lock()
         self._stopping = False
-        """Nothing is handed to the loop any more, for nobody would run it."""
+        """Set by `stop`. No coroutine may be submitted afterwards, because it would never run."""
         self._thread = threading.Thread(target=self._main, name="kittiwake client", daemon=True)
         self._thread.start()
 
@@ -47,12 +47,12 @@ class LoopThread:
 
     @property
     def stopped(self) -> bool:
-        """Whether the loop has ended, or is about to."""
+        """Whether the event loop has stopped or is stopping."""
         return self._stopping
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine in the loop. Raises: ConnectionLostError after `stop` and after a fork."""
-        if os.getpid() != self._pid:  # a child process has no copy of the thread, and would wait for ever
+        """Schedule a coroutine on the event loop. Raises ConnectionLostError after `stop` or a fork."""
+        if os.getpid() != self._pid:  # a forked child has no loop thread, and would wait forever
             coroutine.close()
             reason = f"the client belongs to process {self._pid}; call connect_sync again after a fork"
             raise ConnectionLostError(reason, reason_code="forked")
@@ -64,7 +64,7 @@ class LoopThread:
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the loop and return its result; an interrupt of the caller cancels it."""
+        """Run a coroutine on the event loop and return its result. Interrupting the caller cancels the coroutine."""
         future = self.submit(coroutine)
         try:
             return future.result()
@@ -75,7 +75,7 @@ class LoopThread:
             raise
 
     def stop(self) -> None:
-        """End the loop and its thread, and wait for it. Does nothing in a child process."""
+        """Stop the event loop and join its thread. Does nothing in a forked child."""
         if os.getpid() != self._pid:
             return
         with self._lock:
@@ -86,12 +86,12 @@ class LoopThread:
 
 
 def closed() -> ConnectionLostError:
-    """Return the error for a call of a client that is closed."""
+    """Return the exception for a call on a closed client."""
     return ConnectionLostError("the client is closed", reason_code="closed")
 
 
 class Crossing:
-    """Packed publications on their way from the caller's thread into the loop; bounded in number and bytes."""
+    """A bounded queue that carries encoded publications from the caller's thread to the event loop."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -100,10 +100,10 @@ class Crossing:
         self._ended = False
         self._abandoned = False
         self._waiter: asyncio.Future[None] | None = None
-        """The loop's side waits for something; set and taken under the lock, resolved in the loop."""
+        """The future on which the consumer waits. It is swapped under the lock and resolved in the event loop."""
 
     def put(self, packed: bytes) -> bool:
-        """Hand a packed publication over; wait while too many lie here. False when nobody takes them any more."""
+        """Enqueue a publication, blocking while the queue is full. Return False if the consumer has stopped."""
         with self._changed:
             while len(self._gathered) >= GATHERED_MAX or self._size >= GATHERED_BYTES_MAX:
                 if self._abandoned:
@@ -117,14 +117,14 @@ class Crossing:
             return True
 
     def end(self) -> None:
-        """Note that the caller has no more publications."""
+        """Signal that the producer has no more publications."""
         with self._changed:
             self._ended = True
             if not self._abandoned:
                 self._wake()
 
     def abandon(self) -> None:
-        """Note that the loop takes no more publications, so that `put` does not wait for it."""
+        """Signal that the consumer has stopped, which unblocks `put`."""
         with self._changed:
             self._abandoned = True
             self._waiter = None
@@ -136,7 +136,7 @@ class Crossing:
             waiter.get_loop().call_soon_threadsafe(_resolve, waiter)
 
     async def batches(self) -> AsyncIterator[list[bytes]]:
-        """Yield the publications that have gathered, at most a frame's worth at a time, until the end."""
+        """Yield the queued publications in batches of at most one frame, until `end` is called."""
         loop = asyncio.get_running_loop()
         while True:
             with self._changed:

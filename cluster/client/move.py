@@ -1,23 +1,21 @@
-"""The former session of a client that moves, for as long as notifications still come from there.
+"""Drain the old connection while a client migrates, so that each notification is delivered once and in order.
 
-A connection point that is to leave says Move. The client goes on at another one as after a lost connection: it
-restores its subscriptions there and sends again what is not acknowledged. But the former connection stays for a while
-and is this machine's: its notifications are delivered as they come, and those of the new connection are held until the
-former one is at its end. Every publication is matched for the former session, for the new one, or for both; one that
-came by both is delivered once. What the new session is given as valid is held too, and of that what the former one
-has brought is left out. When the new session holds everything, the former connection point is told (Moved), and
-it says Bye when all that was matched before has come. Until then no subscription is opened, changed or closed, so that
-both sessions have the same ones.
+A departing connection point sends Move. The client connects to another one, restores its subscriptions there and
+retransmits unacknowledged publications, while the old connection stays open. When the new session has all
+subscriptions, the client sends Moved on the old connection, which delivers its remaining notifications and closes with
+Bye. No subscription changes are sent until then, so both sessions have the same subscriptions.
 
-    former     delivered at once; where the new connection has brought it already, that copy goes
-    new        held; thrown away where the former connection has brought it already, or a later one of its publisher:
-               only a change that was under way when the move began makes the two differ, and what is matched while a
-               change is under way may come or not, but not out of order
+Every publication is matched for the old session, the new one, or both:
 
-The rules of subscriptions run in the former session until its end, and then hand their state to the new one
-(`connection_point/fold_moves.py`). If either connection is lost meanwhile, they begin anew with `restarted`.
+    old connection   Notifications are delivered immediately, and buffered copies from the new one are dropped.
+    new connection   Notifications, including retained ones, are buffered within its credit until the old one closes.
+                     They are dropped if the old connection delivered the same or a later one from that publisher.
 
-A notification is the same if publisher, instance and sequence are. What is held is within the new connection's credit.
+The sessions can differ only by a subscription change that was in flight when the migration began. Publications matched
+during such a change may or may not arrive, but never arrive out of order.
+
+Rules run in the old session until it ends, and then transfer their state to the new one. If either connection is lost
+meanwhile, they restart and emit `restarted`.
 """
 
 from __future__ import annotations
@@ -43,9 +41,11 @@ from cluster.wire.frames import (
 
 
 class FormerSession:
-    """Takes what comes on the former connection. reader: holds the part of a frame that has come already.
+    """Handles the old connection of a migrating client, and buffers the new connection's notifications.
 
-    unwritten: frames that are still to be written there.
+    Args:
+        reader: The old connection's frame reader, which may hold a partial frame.
+        unwritten: Frames still to be written to the old connection.
     """
 
     def __init__(self, reader: FrameReader, delivery: Delivery, unwritten: Iterable[bytes] = ()) -> None:
@@ -57,30 +57,30 @@ class FormerSession:
         self._arrived = delivery.received
         self.over = False
         self.is_whole = False
-        """Whether everything up to the broker's Bye has come."""
+        """Whether the old connection was read up to its Bye."""
         self.successor: int | None = None
-        """From the Welcome of the new session."""
+        """The new session's id, from its Welcome."""
         self._output = list(unwritten)
 
     def take_output(self) -> list[bytes]:
-        """Return the frames to write on the former connection."""
+        """Return the frames to write to the old connection."""
         output, self._output = self._output, []
         return output
 
     def confirm(self) -> None:
-        """Tell the former connection point that the new session holds every subscription."""
+        """Queue Moved, which notifies the old connection point that the new session has all subscriptions."""
         if not self.over:
             self._output.append(encode_frame(Moved(self.successor)))
 
     def leave(self) -> None:
-        """Say goodbye on the former connection, as the client closes."""
+        """Queue Goodbye on the old connection, because the client is closing."""
         if not self.over:
             self._output.append(encode_frame(Goodbye()))
 
-    # The former connection ---------------------------------------------------------------------------------------
+    # The old connection
 
     def receive(self, data: bytes) -> set[Inbox]:
-        """Take bytes of the former connection; return the inboxes that got something. After Bye it is `over`."""
+        """Process bytes from the old connection, and return the inboxes that received notifications."""
         touched: set[Inbox] = set()
         try:
             for body in self._reader.feed(data):
@@ -98,7 +98,7 @@ class FormerSession:
                     case Bye():
                         self.over = self.is_whole = True
                     case _:
-                        pass  # answers and acknowledgements: all of that is asked for again on the new connection
+                        pass  # replies and acknowledgements are requested again on the new connection
         except CodecError:
             self.over = True
         return touched
@@ -119,15 +119,16 @@ class FormerSession:
         return touched
 
     def _count_arrived(self, count: int) -> None:
-        # The application's pace is the new connection's business; what comes here is bounded by what is underway.
+        # Grant credit immediately. The remaining notifications are bounded, and the new connection applies
+        # backpressure.
         self._arrived += count
         if count:
             self._output.append(encode_frame(Consumed(self._arrived)))
 
-    # The new connection ------------------------------------------------------------------------------------------
+    # The new connection
 
     def hold(self, frame: Notify) -> None:
-        """Keep a frame of the new connection until the former session has ended."""
+        """Buffer a Notify frame from the new connection until the old one has closed."""
         if frame.facts:
             self._held_told.append(frame)
             return
@@ -138,11 +139,11 @@ class FormerSession:
                 self._held[one.key] = one
 
     def hold_valid(self, frame: NotifyValid) -> None:
-        """Keep a frame of valid publications of the new connection likewise."""
+        """Buffer a NotifyValid frame from the new connection until the old one has closed."""
         self._held_valid.append(frame)
 
     def end(self) -> set[Inbox]:
-        """Deliver what was held, as the former connection has ended; return the inboxes that got something."""
+        """Deliver the buffered notifications after the old connection has closed, and return their inboxes."""
         self.over = True
         touched: set[Inbox] = set()
         self._delivery.former_came()
@@ -162,7 +163,7 @@ class FormerSession:
         return touched
 
     def disconnected(self) -> None:
-        """Note that the new connection is lost: keep what it has brought, which uses no credit any more."""
-        self._held_told.clear()  # the rules begin anew on the next one
-        self._held_valid.clear()  # the next one is given it again
+        """Handle the loss of the new connection. Its buffered notifications are kept, but no longer use credit."""
+        self._held_told.clear()  # the rules restart on the next connection
+        self._held_valid.clear()  # the next connection receives them again
         self._held = {key: one._replace(counted=False) for key, one in self._held.items()}

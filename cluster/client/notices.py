@@ -1,6 +1,5 @@
-"""A client's messages in the log, `logging.getLogger("kittiwake")`: lost connections and sessions, and unread streams.
-
-Each is logged once.
+"""The warnings that a client writes to the "kittiwake" logger about lost connections, lost sessions and unread
+streams.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from cluster.client.protocol import ClientProtocol
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3
 REASONS_LOGGED = 16
-"""Different reasons for failed attempts that are logged during one outage."""
+"""Maximum distinct reasons for failed connection attempts that are logged per outage."""
 FILTER_SHOWN = 100
-"""Characters of a filter."""
+"""Maximum characters of a filter in a log message."""
 
 
 class Notices:
-    """Writes one client's messages. _lost_at: when the connection was lost; None while there is one."""
+    """Writes one client's log messages and suppresses repeats."""
 
     def __init__(self, protocol: ClientProtocol) -> None:
         self._protocol = protocol
@@ -31,26 +30,26 @@ class Notices:
         self._not_renewed = ""
 
     def lost(self, reason: str, *, reconnect: bool) -> None:
-        """Log that the connection was lost, and why."""
+        """Log a lost connection, once per outage."""
         if self._lost_at is None:
             self._lost_at = asyncio.get_running_loop().time()
             then = "trying to connect again" if reconnect else "the client ends"
             LOG.warning("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
 
     def not_connected(self, reason: str) -> None:
-        """Log why an attempt to connect again has failed, unless that reason was logged during this outage."""
+        """Log a failed reconnection attempt, unless the same reason was already logged during this outage."""
         if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED:
             self._reasons.add(reason)
             LOG.warning("%s: cannot connect: %s; still trying", self._protocol.client_id, reason)
 
     def renewed(self, failure: str) -> None:
-        """Log why the token was not renewed, unless the last attempt failed alike. failure: "" after a success."""
+        """Log a failed token renewal, unless the previous one failed for the same reason. "" means success."""
         if failure and failure != self._not_renewed:
             LOG.warning("%s: the token was not renewed: %s; still trying", self._protocol.client_id, failure)
         self._not_renewed = failure
 
     def opened(self, resumed: bool, *, has_streams: bool) -> None:
-        """Log that the client is connected again. resumed: the broker still had the durable session."""
+        """Log a reconnection and any resulting loss. `resumed` is whether the broker still had the durable session."""
         self._reasons.clear()
         if self._lost_at is not None:
             away_s = asyncio.get_running_loop().time() - self._lost_at
@@ -63,7 +62,7 @@ class Notices:
         self._sessions = sessions
 
     def unread(self, inbox: Inbox) -> None:
-        """Log that nobody reads a stream, and what becomes of what it gets."""
+        """Warn once that a stream is not being read, and say where its notifications accumulate."""
         if inbox.told:
             return
         inbox.told = True
@@ -90,17 +89,17 @@ class Notices:
         LOG.warning("%s: subscription %d: %s", self._protocol.client_id, number, warning)
 
     def held(self) -> None:
-        """Log which subscriptions an earlier program has left and this one has not opened."""
+        """Warn about durable subscriptions of an earlier program that this one has not resumed."""
         inbox = self._protocol.delivery.left_behind
         if inbox is not None:
             self.unread(inbox)
 
     def closing(self, numbers: Sequence[int]) -> None:
-        """Log that these subscriptions, which an earlier program has left, are closed as `held="close"` asks."""
+        """Log that `held="close"` is closing these subscriptions of an earlier program."""
         LOG.info("%s: closing %s, left by an earlier program", self._protocol.client_id, self._named(numbers))
 
     def _named(self, numbers: Sequence[int]) -> str:
-        """Return the subscriptions' ids and filters in words."""
+        """Format the ids and filters of the first few subscriptions for a log message."""
         filters = map(self._protocol.requests.filter_of, numbers[:FILTERS_NAMED])
         shown = ", ".join(
             f"subscription {number} ({filter[:FILTER_SHOWN]})" for number, filter in zip(numbers, filters, strict=False)

@@ -1,4 +1,4 @@
-"""One notification, as the application sees it."""
+"""The notification object that applications receive."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
-    """A publication on its way to this client; once per client, however many of its subscriptions match.
+    """A publication, or a rule's result, as delivered to this client.
 
-    The streams of all matching subscriptions are given this same object. Nothing is decoded before it is asked for.
+    The client receives a publication once, and the streams of all matching subscriptions share the same object.
+    Attributes are decoded on first access.
     """
 
     _run: tuple[str, int, int]
-    """(publisher, instance, microseconds since 1970)."""
+    """(publisher, instance, acceptance time in Unix microseconds)."""
     sequence: int
-    """The publisher's own number of the publication; rises for one publisher and `instance`."""
+    """The publication's sequence number, which increases for each publisher and `instance`."""
     _payload: bytes
     _numbers: bytes | tuple[int, ...]
-    """Little-endian uint32 as they came, or decoded and ascending."""
+    """The matching subscription ids, as received (uint32 column) or decoded and sorted."""
     _holders: int
-    """How many streams have not taken it yet; at 0 or below it uses no credit."""
+    """The number of streams that have not consumed it yet. At 0 or below, it uses no credit."""
     _decoded: dict[str, Value] | None = None
     position: int = 0
-    """In a durable session its place among all notifications, which names it for good; else 0. Places rise, with gaps
-    where something valid might have come, or where the session has moved to another connection point."""
+    """The notification's permanent position in a durable session, otherwise 0. Positions increase but can have gaps."""
     redelivered: bool = False
-    """It may have been delivered before, to this program or an earlier one, and was not acknowledged."""
+    """Whether it may already have been delivered, to this program or an earlier one, without an acknowledgement."""
     _positions: Positions | None = None
     initial: bool = False
-    """It was published before its subscription was opened, or restored, and was still valid; or it is told anew, as
-    `Subscription.current` has asked for it. False for a live one."""
+    """Whether it is a retained publication, or rule state re-emitted for `Subscription.current`, rather than live."""
 
     _facts: Facts | None = None
     _content: Content | None = None
 
     @property
     def attributes(self) -> dict[str, Value]:
-        """The publication's attributes. Decoded at the first use and kept; shared, so don't change the dict.
+        """The publication's attributes. The dict is cached and shared between streams, so do not modify it.
 
-        Raises: CodecError where the bytes are not a publication.
+        Raises:
+            CodecError: The payload is not a valid publication.
         """
         decoded = self._decoded
         if decoded is None:
@@ -65,19 +65,19 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def content(self) -> bytes | None:
-        """What an MQTT client has sent, unaltered; None for a publication of the SDK, which has attributes alone."""
+        """The unmodified payload of an MQTT message, or None if the publication came from the SDK."""
         content = self._sent
         return None if content is None else content.payload
 
     @property
     def content_type(self) -> str | None:
-        """What the content is, as its publisher says it; None if it does not."""
+        """The MQTT content type, or None if the publisher set none."""
         content = self._sent
         return None if content is None else content.content_type
 
     @property
     def properties(self) -> tuple[tuple[str, str], ...]:
-        """The user properties of MQTT 5, in their order; a name may come several times."""
+        """The MQTT 5 user properties as ordered (name, value) pairs. A name may repeat."""
         content = self._sent
         return () if content is None else content.user_property
 
@@ -89,22 +89,22 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def publisher(self) -> str:
-        """The publishing client's id."""
+        """The publisher's client id."""
         return self._run[0]
 
     @property
     def time(self) -> float:
-        """When a connection point took the publication in: seconds since 1970-01-01 UTC, to the microsecond."""
+        """When the broker accepted the publication, in Unix seconds with microsecond resolution."""
         return self._run[2] / 1e6
 
     @property
     def instance(self) -> int:
-        """Differs for each run of a publisher; (publisher, instance, sequence) names a publication for good."""
+        """Distinguishes runs of the publisher. (publisher, instance, sequence) identifies a publication permanently."""
         return self._run[1]
 
     @property
     def subscription_ids(self) -> tuple[int, ...]:
-        """The ids of this client's subscriptions that match, ascending."""
+        """The ids of this client's matching subscriptions, in ascending order."""
         numbers = self._numbers
         if isinstance(numbers, bytes):
             numbers = self._numbers = decode_numbers(numbers)
@@ -112,30 +112,34 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def payload(self) -> bytes:
-        """The attributes as they came: one msgpack map. What an MQTT client has sent is in `content`."""
+        """The attributes encoded as one msgpack map. For the raw payload of an MQTT message, see `content`."""
         hides_some = has_content(self._payload) or self._run[0].startswith(PUBLISHER_PREFIX)
         return _encode(self.attributes) if hides_some else self._payload
 
     @property
     def _told(self) -> Facts | None:
-        """What the subscription's rule says of it, or else the condition that has published it."""
+        """The metadata from the subscription's rule, or from the condition that published this result."""
         if self._facts is None and self._run[0].startswith(PUBLISHER_PREFIX):
             self.attributes  # noqa: B018  decodes both
         return self._facts
 
     @property
     def what(self) -> str:
-        """What the subscription's rule tells with this: "entered" or "left" (`when`), "silent" or "back" (`silent`),
-        "urgent", "report" (`show`, whose values are the attributes), else "reading", as always without a rule.
+        """The kind of event that the subscription's rule reports.
 
-        "full": a key beyond the limit was not taken; "restarted": the rule has forgotten everything, as its connection
-        was lost or has moved, and begins with this.
+        "reading"           an ordinary reading, and always the value without a rule
+        "entered", "left"   the condition of `when` began or ended
+        "silent", "back"    readings stopped or resumed (`silent`)
+        "urgent"            a reading matched the `urgent` option
+        "report"            the values of `show`, which are in `attributes`
+        "full"              a new key was ignored because a limit was reached
+        "restarted"         the rule lost its state, for example with the connection
         """
         return "reading" if self._told is None else self._told.what
 
     @property
     def per(self) -> Value | tuple[Value, ...]:
-        """Whom it is about, as `per` says: a station, or a tuple of several values; None without `per`."""
+        """The value of the rule's `per` attribute, a tuple if there are several, or None without `per`."""
         key = None if self._told is None else self._told.key
         if key is None:
             return None
@@ -143,44 +147,56 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def at(self) -> float:
-        """When it became true, which may be later than `time`: seconds since 1970-01-01 UTC."""
+        """When the rule's event occurred, in Unix seconds. It can be later than `time`."""
         return self.time if self._told is None else self._told.at_us / 1e6
 
     @property
     def since(self) -> float | None:
-        """Since when that was so which began ("entered"), has ended ("left"), or is missed ("silent")."""
+        """When the reported state began, in Unix seconds, for "entered", "left" and "silent" events."""
         return self._told.since_us / 1e6 if self._told is not None and self._told.since_us else None
 
     @property
     def rank(self) -> int | None:
-        """Its place in a `top`, from 1."""
+        """The position in a `top` rule's ranking, from 1, or None."""
         return self._told.rank or None if self._told is not None else None
 
     @property
     def number(self) -> int:
-        """What a rule tells is numbered 1, 2, 3 ...; a gap shows that something was dropped. 0 without a rule."""
+        """The number of this result of the rule, from 1, or 0 without a rule. A gap means that results were dropped."""
         return 0 if self._told is None else self._told.number
 
     @property
     def late(self) -> bool:
-        """Whether the reading came so late that the rule had dealt with its time already."""
+        """Whether the reading arrived after the rule's clock had passed its timestamp."""
         return self._told is not None and self._told.late
 
     async def ack(self, *, upto: bool = False) -> None:
-        """Acknowledge: the durable session need not bring this again; with `upto`, nor anything up to its position.
+        """Acknowledge this notification, so that the durable session does not redeliver it.
 
-        Without `manual_ack` that happens by itself when the stream is asked for the next one. It is on its way when
-        this returns; a crash of the broker before it is there brings the notification again, flagged.
-        Raises: SessionError where the session is not durable or has ended; ConnectionLostError when the client has.
+        Without `manual_ack`, requesting the next notification does this automatically. The call does not wait for the
+        broker, so a broker crash can still cause a redelivery.
+
+        Args:
+            upto: Whether to also acknowledge all notifications with a lower position.
+
+        Raises:
+            SessionError: The session is not durable, or has ended.
+            ConnectionLostError: The client has ended.
         """
         self._of_session().acknowledge(self.position, upto=upto)
 
     async def refuse(self) -> None:
-        """Ask for this again. It comes flagged: at once the first time, then after a delay that doubles
-        from 0.1 to 60 s, during which later notifications go on. After `max_deliver` deliveries it goes to the dead
-        letters. Nothing happens where it is acknowledged. Raises: as `ack`."""
+        """Ask the broker to redeliver this notification, unless it is already acknowledged.
+
+        The first redelivery is immediate. Later ones back off from 0.1 to 60 s while other notifications continue.
+        After `max_deliver` deliveries, the notification goes to the dead-letter file.
+
+        Raises:
+            SessionError: The session is not durable, or has ended.
+            ConnectionLostError: The client has ended.
+        """
         self._of_session().refuse(self.position)
-        self._holders = 0  # that the stream goes on does not settle it
+        self._holders = 0  # so that advancing the stream does not acknowledge it
 
     def _of_session(self) -> Positions:
         if self._positions is None:
@@ -200,5 +216,5 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
 
 def decode_numbers(data: bytes) -> tuple[int, ...]:
-    """Return the uint32 of the bytes, ascending."""
+    """Decode a uint32 column into a sorted tuple."""
     return tuple(sorted(struct.unpack(f"<{len(data) // 4}I", data)))

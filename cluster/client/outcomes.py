@@ -1,4 +1,4 @@
-"""What has happened on a connection, as `ClientProtocol` tells it to whoever acts on it."""
+"""The events that `ClientProtocol.receive` returns for the connection to act on."""
 
 from __future__ import annotations
 
@@ -19,37 +19,37 @@ class Opened:
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """Notifications have come for these inboxes."""
+    """These inboxes have received notifications."""
 
     inboxes: set[Inbox]
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The connection is over; `reconnect` says whether the client should try another one."""
+    """The connection has ended. `reconnect` says whether the client should try again."""
 
     code: str
     reason: str
     reconnect: bool
     address: str = ""
-    """The connection point that has the durable session, if that is the reason; else empty."""
+    """For a redirect, the address of the connection point that stores the durable session."""
 
 
 @dataclass(frozen=True, slots=True)
 class Moving:
-    """The connection point is about to leave, and asks the client to go on at one of these addresses."""
+    """The connection point is being removed, and asks the client to migrate to one of these addresses."""
 
     addresses: list[str]
 
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The client moves, and its new connection now holds every subscription that the former one holds."""
+    """During a migration, the new connection has restored all subscriptions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Warned:
-    """The broker has opened a subscription, which will not get something that it asks for."""
+    """The broker opened a subscription, but warns that it will not receive everything that it asks for."""
 
     number: int
     warning: str

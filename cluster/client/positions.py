@@ -1,18 +1,17 @@
-"""The acknowledgements of a durable session: which notifications have come, and which the application is done with.
+"""Track which notifications of a durable session have arrived and which are acknowledged.
 
-Each notification has a position. From its arrival until it is settled it is *outstanding*:
+Each notification has a position. Between arrival and acknowledgement it is outstanding, in one of these states:
 
-    lying     in an inbox; a copy that a new connection brings is passed over
-    taken     handed out, to be acknowledged by the application; a copy is handed out again, flagged
-    refused   the application wants it again. It stays outstanding until it has come again and is settled, or until
-              the broker says that it will not come; so no cumulative report covers it
+    queued    in an inbox; a copy redelivered on a new connection is skipped
+    taken     handed to the application, which must acknowledge it; a redelivered copy is handed out again
+    refused   the application requested redelivery; outstanding until the copy is acknowledged or the broker drops it
 
-Reports are cumulative up to the first outstanding position, and name single positions above that. A connection that
-ends may have lost reports, so the next one begins with all of them. Therefore nothing that the application was done
-with comes twice to the same program.
+Reports to the broker are cumulative up to the first outstanding position, and list individual positions above it. Each
+new connection repeats them all, in case one was lost, so a program never receives a notification again after
+acknowledging it.
 
-Reports also name the outstanding notifications that the application has seen, once for each time that it got them.
-Only these count towards `max_deliver`. A lost report is not repeated, as counting too few is the safe error.
+Reports also list each time that an outstanding notification was handed to the application, because only those
+deliveries count towards `max_deliver`. These entries are not repeated, since undercounting is the safe error.
 """
 
 from __future__ import annotations
@@ -31,56 +30,57 @@ State = Literal["lying", "taken", "refused"]
 
 
 class Positions:
-    """The positions of one durable session, over all connections that resume it.
+    """The acknowledgement state of one durable session, across all connections that resume it.
 
-    manual:  only `acknowledge` settles a notification; else taking it does.
-    changed: called when the application has acknowledged or refused something, which is to be reported.
-    over:    the error for whoever acknowledges after the session or the client has ended; else None.
+    Args:
+        manual: Whether only `acknowledge` settles a notification. Otherwise, consuming it does.
+        changed: Called when the application acknowledges or refuses a notification, so that a report is due.
     """
 
     def __init__(self, *, manual: bool, changed: Callable[[], None] = lambda: None) -> None:
         self.manual = manual
         self.changed = changed
         self.over: KittiwakeError | None = None
-        self._outstanding: OrderedDict[int, State] = OrderedDict()  # ascending
-        self._highest = 0  # that has arrived
-        self._above: set[int] = set()  # settled, above what was the first outstanding position at the last report
-        self._singles: list[int] = []  # of them, not reported on this connection
-        self._refused: list[int] = []  # not reported
+        """The error to raise for acknowledgements after the session or the client has ended."""
+        self._outstanding: OrderedDict[int, State] = OrderedDict()  # in ascending order
+        self._highest = 0  # the highest position received
+        self._above: set[int] = set()  # acknowledged positions above the last cumulative report
+        self._singles: list[int] = []  # those in `_above` that are not yet reported on this connection
+        self._refused: list[int] = []  # refusals not yet reported
         self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
-        self._handed: set[int] = set()  # outstanding, seen, and not reported as seen
+        self._handed: set[int] = set()  # those in `_seen` that are not yet reported
         self._reported = 0
         self.lying = 0
-        """Notifications in the state of that name."""
+        """The number of notifications in the state "queued"."""
 
     @property
     def outstanding(self) -> int:
-        """Notifications that have come and are not settled."""
+        """The number of received, unacknowledged notifications."""
         return len(self._outstanding)
 
     def unsettled(self) -> list[int]:
-        """Return the positions of the notifications that have come and are not settled."""
+        """Return the positions of the received, unacknowledged notifications."""
         return list(self._outstanding)
 
     @property
     def upto(self) -> int:
-        """The position up to which nothing is outstanding."""
+        """The position up to which all notifications are acknowledged."""
         return next(iter(self._outstanding)) - 1 if self._outstanding else self._highest
 
     @property
     def at_rest(self) -> bool:
-        """Whether nothing lies here unread and nothing is to be reported, until more comes."""
+        """Whether no notification is queued and no report is pending."""
         return not (self.lying or self._singles or self._refused or self._handed or self.upto > self._reported)
 
     def connecting(self) -> None:
-        """Begin a connection: whatever was reported may have been lost."""
+        """Prepare to repeat all acknowledgements on a new connection, because earlier reports may have been lost."""
         self._reported = 0
         self._tidy()
         self._singles = sorted(self._above)
-        self._refused.clear()  # what is outstanding comes again as it is
+        self._refused.clear()  # the broker redelivers all outstanding notifications anyway
 
     def arrived(self, position: int) -> bool:
-        """Take note of a notification; return whether it is to be handed out."""
+        """Record a received notification, and return whether it should be delivered rather than skipped."""
         state = self._outstanding.get(position)
         if state is not None:
             self._set(position, "lying")
@@ -91,7 +91,7 @@ class Positions:
             if position > self.upto:
                 self._singles.append(position)
             else:
-                self._reported = 0  # the report was lost, or is on its way
+                self._reported = 0  # the acknowledgement was lost or is in flight, so repeat it
             return False
         self._highest = position
         self._outstanding[position] = "lying"
@@ -103,15 +103,16 @@ class Positions:
         self._outstanding[position] = state
 
     def hand(self, position: int) -> None:
-        """Record that the application gets a notification. Getting it from several streams counts once."""
+        """Record that the application received a notification. Receiving it on several streams counts once."""
         if position in self._outstanding and position not in self._seen:
             self._seen.add(position)
             self._handed.add(position)
 
     def took(self, position: int, *, again: bool = False) -> None:
-        """Note that the application has taken a notification; settles it, unless acknowledging is manual.
+        """Record that a notification was consumed, which acknowledges it unless acknowledgement is manual.
 
-        again: it was thrown away unseen and is to come again on the next connection.
+        Args:
+            again: Whether it was discarded unread, and must be redelivered on the next connection.
         """
         if self._outstanding.get(position) == "lying":
             if self.manual or again:
@@ -120,11 +121,11 @@ class Positions:
                 self._settle(position)
 
     def pass_over(self, position: int) -> None:
-        """Settle a notification that no stream wants."""
+        """Acknowledge a notification that no stream receives."""
         self._settle(position)
 
     def acknowledge(self, position: int, *, upto: bool) -> None:
-        """Settle a notification, or all up to it; does nothing for what is settled already."""
+        """Acknowledge one position, or with `upto` all positions up to it. Repeating this has no effect."""
         self._check()
         if upto:
             while self._outstanding:
@@ -137,7 +138,7 @@ class Positions:
         self.changed()
 
     def refuse(self, position: int) -> None:
-        """Have the broker bring a notification again; does nothing if it is settled, or refused already."""
+        """Request redelivery of a notification, unless it is already acknowledged or refused."""
         self._check()
         if self._outstanding.get(position) in ("taken", "lying"):
             self._set(position, "refused")
@@ -147,10 +148,10 @@ class Positions:
 
     def _check(self) -> None:
         if self.over is not None:
-            raise copy(self.over)  # one exception raised again and again would collect all the tracebacks
+            raise copy(self.over)  # a copy, because a re-raised exception accumulates tracebacks
 
     def gone(self, positions: Iterable[int]) -> None:
-        """Forget refused notifications that the broker will not bring again."""
+        """Remove positions that the broker has dropped and will not redeliver, unless they are still queued."""
         for position in positions:
             if self._outstanding.get(position) != "lying":
                 self._remove(position)
@@ -175,7 +176,7 @@ class Positions:
             self._above = {one for one in self._above if one > upto}
 
     def report(self) -> list[bytes]:
-        """Return the frames that report what this connection has not reported yet."""
+        """Return the encoded Consumed and Settle frames for everything not yet reported on this connection."""
         frames = []
         upto = self.upto
         self._tidy()
@@ -191,7 +192,7 @@ class Positions:
         return frames
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. This is slow and meant for tests."""
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.lying == list(self._outstanding.values()).count("lying")
         assert all(one <= self._highest for one in self._above)

@@ -1,4 +1,4 @@
-"""One call of `publish_many`, from its first batch to its last answer; and the error for a refused publication."""
+"""Track the batches of one `publish_many` call until all are acknowledged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.wire.frames import OVERLOADED
 
 
 class Progress:
-    """One call of publish_many: offers batches, and waits until all of them are answered."""
+    """The state of one `publish_many` call."""
 
     def __init__(self, channel: Channel, level: int, valid_for_ms: int) -> None:
         self._channel = channel
@@ -27,7 +27,7 @@ class Progress:
         self.count = 0
 
     async def add(self, packed: list[bytes]) -> None:
-        """Offer a batch; return when it has its numbers."""
+        """Submit a batch, and wait until it fits the publish window and has sequence numbers."""
         channel = self._channel
         channel.check_open()
         offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000)
@@ -46,11 +46,11 @@ class Progress:
             raise
 
     async def settle(self) -> None:
-        """Wait until everything offered is settled."""
+        """Wait until every submitted batch is acknowledged, if an acknowledgement was requested."""
         await self._wait(lambda: self._unsettled == 0)
 
     def raise_rejected(self) -> None:
-        """Raise RejectedError for the first publication that the cluster refused, if it refused any."""
+        """Raise RejectedError for the first rejected publication, if there is one."""
         if self._rejected:
             sequence, reason = self._rejected[0]
             if len(self._rejected) > 1:
@@ -76,6 +76,6 @@ class Progress:
 
 
 def rejected(sequence: int, reason: str, *, overloaded: bool = False) -> RejectedError:
-    """Return the error for a publication that the cluster has refused."""
+    """Return the exception for a publication that the cluster rejected."""
     kind = OverloadedError if overloaded or reason.startswith(OVERLOADED) else RejectedError
     return kind(reason, sequence=sequence)

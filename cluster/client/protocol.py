@@ -1,22 +1,20 @@
-"""The pure half of a client: bytes in, outcomes and bytes out; no socket, no clock, no task.
+"""The client's protocol state machine: bytes in, outcomes and bytes out, without sockets, clocks or tasks.
 
     no connection --connection_made--> greeting --Welcome--> open --leave--> leaving
          ^                                |                    |                |
          +---------- connection_lost -----+--------------------+----------------+
 
-    greeting   Hello is written; anything but Welcome or Bye ends the attempt. For a durable session that another
-               program has left, Welcome is followed by the subscriptions that it holds
-    open       the last connection's subscriptions are restored first, then publications without an
-               acknowledgement go out again, so that a client that listens to itself misses nothing of its own.
-               While the client moves, publications do not wait, as its former session still receives them
-    leaving    Goodbye is written; nothing more is
-    ended      after Bye, malformed bytes or `abandon`; what still arrives is ignored
+    greeting   Hello is sent. Only Welcome or Bye is accepted, and then Held frames for a resumed durable session.
+    open       Subscriptions are restored before unacknowledged publications are retransmitted, so that a client
+               subscribed to itself misses nothing. A migrating client need not wait: its old session still receives.
+    leaving    Goodbye is sent, and nothing follows it.
+    ended      Entered after Bye, malformed input or `abandon`. Further input is ignored.
 
-Three machines do the work and know nothing of each other: `Publishing` (numbers, window, resend), `Requests`
-(subscriptions, restore) and `Delivery` (streams, credit). This one cuts the stream, hands each frame to its machine,
-and keeps the heartbeat. A connection ends at any byte; what that means is the machines' `disconnected`.
+`ClientProtocol` splits the byte stream into frames, tracks the heartbeat, and passes each frame to one of three
+independent state machines: `Publishing` (sequence numbers, window, retransmission), `Requests` (subscriptions) and
+`Delivery` (inboxes, credit).
 
-The caller writes what `take_output` returns after every call that may have produced something.
+After any call that can produce output, the caller must write what `take_output` returns.
 """
 
 from __future__ import annotations
@@ -68,12 +66,13 @@ from cluster.wire.frames import (
 )
 
 SERVER_FRAME_BYTES_MAX = 64 * 1024 * 1024
-"""A longer frame from the broker is taken for damage, or for somebody who speaks another protocol: four letters of
-ASCII read as a length are more than this. Far above what a connection point puts into one."""
+"""Larger frames indicate corruption or another protocol: any four ASCII letters read as a length exceed this."""
 SILENT_TICKS_MAX = 3
 LOGIN_RETRIES = 20
-"""How often in a row a client that was logged in before tries again after a refused login: the broker may not have the
-issuer's new key yet, or may have locked the name for a while. With the default delays that takes about 75 s."""
+"""Consecutive refused logins that a previously authenticated client retries (about 75 s with the default backoff).
+
+The broker may not have the issuer's new key yet, or may have locked the user out temporarily.
+"""
 
 State = Literal["no connection", "greeting", "open", "leaving", "ended"]
 _PONG = encode_frame(Pong())
@@ -82,10 +81,7 @@ _MOVE_OVER = {is_whole: encode_frame(MoveOver(is_whole)) for is_whole in (False,
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """The settings that a client asks for in a durable session.
-
-    expires_s, max_deliver: 0 leaves them to the broker. manual: the application acknowledges each notification.
-    """
+    """The options of a durable session. 0 lets the broker choose, and `manual` is `manual_ack`."""
 
     expires_s: int = 0
     max_deliver: int = 0
@@ -93,12 +89,12 @@ class Durable:
 
 
 class ClientProtocol:
-    """One client over all its connections.
+    """The protocol state of one client, across all its connections.
 
-    instance: a number drawn for this client; (client_id, instance, sequence) names a publication for good. A program
-              that goes on with the work of one that died has the same instance, and numbers its publications from
-              first_sequence on.
-    renews_password: the password may be another one at the next connection, so the end of a token is not the client's.
+    Args:
+        instance: With the client id and a sequence number, identifies a publication permanently.
+        first_sequence: The first sequence number, which is above 1 when resuming a crashed publisher's instance.
+        renews_password: Whether each connection can use a new password, so that an expired token is not fatal.
     """
 
     def __init__(
@@ -112,7 +108,7 @@ class ClientProtocol:
         renews_password: bool = False,
     ) -> None:
         self.client_id = client_id
-        """The one that counts: the broker may put the user's name in front of the one in Hello."""
+        """The effective client id, which the broker may have prefixed with the user name."""
         self._asked_id = client_id
         self._renews_password = renews_password
         self.instance = instance
@@ -123,14 +119,14 @@ class ClientProtocol:
         self.durable_inboxes = DurableInboxes(self.delivery)
         self._unread = Unread(self.delivery)
         self.welcome: Welcome | None = None
-        """Of the present connection, or the last one."""
+        """The Welcome frame of the latest connection."""
         self.durable = durable
         self.sessions = 0
-        """Durable sessions that this client has begun or resumed; more than one: an earlier one was lost."""
+        """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
         self.left_behind: dict[int, tuple[str, str]] = {}
-        """Subscriptions that an earlier program has left, and this one has not taken up: number -> (filter, policy)."""
+        """An earlier program's subscriptions that this one has not resumed, as number -> (filter, policy)."""
         self._session: int | None = None
-        self._greeted: Welcome | None = None  # and its Held frames are still coming
+        self._greeted: Welcome | None = None  # a Welcome whose Held frames are still arriving
         self._listed: list[tuple[int, str, str]] = []
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._output: list[bytes] = []
@@ -138,22 +134,22 @@ class ClientProtocol:
         self._refused_logins = 0
         self._told_restored = False
         self._told_aside = False
-        """The broker may hold some subscriptions as set aside."""
+        """Whether a SetAside request was ever sent, so that the broker may have paused subscriptions."""
         self._read_since = False
-        """Some of these subscriptions are read again; `take_output` will tell the broker."""
+        """Whether a set-aside stream is being read again, so that `take_output` must update the broker."""
         self.positions_changed: Callable[[], None] = lambda: None
-        """Called when the application has acknowledged or refused something."""
+        """Called when the application acknowledges or refuses a notification."""
         self.former: FormerSession | None = None
-        """The session at the connection point that the client is leaving; None when it does not move."""
+        """During a migration, the session at the old connection point."""
         self.byes: Counter[str] = Counter()
-        """How often a connection ended with Bye, by code."""
+        """The number of Bye frames received, by code."""
         self.asked: list[str] = []
-        """Where to move next: the new connection point has asked for it while the client was still moving there."""
+        """The addresses of a second migration that was requested while the first was still in progress."""
 
-    # The connection ----------------------------------------------------------------------------------------------
+    # Connection lifecycle
 
     def connection_made(self, user: str = "", password: str = "") -> None:
-        """Begin a connection with Hello."""
+        """Start a new connection by queueing Hello."""
         assert self.state == "no connection", f"a connection was made while {self.state}"
         self.state = "greeting"
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
@@ -178,7 +174,7 @@ class ClientProtocol:
         self._output = [encode_frame(hello)]
 
     def connection_lost(self) -> None:
-        """Note that the connection has ended; publications and requests without an answer go on the next one."""
+        """Handle a lost connection. Unacknowledged publications and requests are resent on the next one."""
         if self.state == "no connection":
             return
         self.state = "no connection"
@@ -190,19 +186,19 @@ class ClientProtocol:
             self.former.disconnected()
 
     def renew(self, token: str) -> None:
-        """Send a new token for the open connection."""
+        """Queue a token renewal, if the connection is open."""
         if self.state == "open":
             self._output.append(encode_frame(RenewToken(token)))
 
     def leave(self, *, end_session: bool = False) -> None:
-        """Say goodbye, after reporting what was read. end_session: a durable session ends too."""
+        """Queue a final consumption report and Goodbye. `end_session` also deletes the durable session."""
         if self.state == "open":
             self._report(self._output)
             self._output = [*self.take_output(), encode_frame(Goodbye(end_session))]
             self.state = "leaving"
 
     def abandon(self) -> tuple[list[Offer], list[Request]]:
-        """End the client for good; return the offers and requests that nobody will settle."""
+        """End the client permanently, and return the publications and requests that will never complete."""
         self.state = "ended"
         self._output.clear()
         lost = self.publishing.abandon(), self.requests.abandon()
@@ -212,15 +208,15 @@ class ClientProtocol:
         return lost
 
     def tick(self) -> bool:
-        """Count one heartbeat; return False when the broker has been silent for three whole ones.
+        """Count one heartbeat interval, and return False after three full intervals of silence from the broker.
 
-        Counted in ticks and not in time: an application that blocks its own loop for long gets one late tick, not
-        three, and what came meanwhile is read before the next.
+        Counting ticks instead of time tolerates an application that blocks its event loop: it gets one late tick, and
+        reads the pending data before the next.
         """
         self._silent_ticks += 1
         return self._silent_ticks <= SILENT_TICKS_MAX
 
-    # Bytes -------------------------------------------------------------------------------------------------------
+    # Input and output
 
     def take_output(self) -> list[bytes]:
         """Return the frames to write now, in order."""
@@ -237,7 +233,7 @@ class ClientProtocol:
         return output
 
     def report_consumed(self) -> None:
-        """Report what has been taken, if anything, though it is less than a quarter of the window."""
+        """Queue a consumption report now, even if less than a quarter of the window was consumed."""
         if self.state == "open":
             self._report(self._output)
 
@@ -245,7 +241,7 @@ class ClientProtocol:
         return self.state == "ended"
 
     def receive(self, data: bytes) -> list[Outcome]:
-        """Take what the socket gave, in any cut; return what happened, in order."""
+        """Process any chunk of received bytes, and return the outcomes in order."""
         if self.state in ("no connection", "ended"):
             return []
         self._silent_ticks = 0
@@ -262,11 +258,11 @@ class ClientProtocol:
                 reason = f"what answers there is not a connection point of version {VERSION}: {error}"
             else:
                 reason = f"the broker sent what is not valid: {error}"
-            # Damage on the way is worth another try; somebody who never spoke the protocol is not.
+            # Retry after corruption, but not if the peer never spoke this protocol.
             outcomes.append(Ended(CodecError.code, reason, reconnect=not greeting))
         return outcomes
 
-    # Frames ------------------------------------------------------------------------------------------------------
+    # Frames
 
     def _handle(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
         if isinstance(frame, Bye):
@@ -306,8 +302,8 @@ class ClientProtocol:
             self._tell_restored(outcomes)
         elif isinstance(frame, Move):
             if self.former is not None:
-                self.asked = frame.addresses  # one move at a time
-            elif self.state == "open" and self.durable is None:  # a durable session stays where it lives
+                self.asked = frame.addresses  # deferred until the current migration ends
+            elif self.state == "open" and self.durable is None:  # the broker migrates durable sessions itself
                 outcomes.append(Moving(frame.addresses))
         elif isinstance(frame, Dropped):
             self.delivery.drop(frame)
@@ -317,7 +313,7 @@ class ClientProtocol:
             raise CodecError(f"{type(frame).__name__} came where it is not due")
 
     def _bye(self, bye: Bye) -> Ended:
-        """End the connection as the broker says, with what helps against it."""
+        """Handle Bye: decide whether to reconnect, and add a hint to the reason where one helps."""
         reason, again = bye.reason, bye.code in RECONNECT_CODES
         if bye.code == "expired":
             again = self._renews_password
@@ -333,7 +329,7 @@ class ClientProtocol:
         return Ended(bye.code, reason, again, bye.address)
 
     def _greet(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
-        """Take Welcome, and the Held frames behind it, which list the subscriptions of an earlier program."""
+        """Handle Welcome and the Held frames after it, which list an earlier program's subscriptions."""
         if self._greeted is None:
             if not isinstance(frame, Welcome):
                 raise CodecError(f"{type(frame).__name__} came in place of Welcome")
@@ -347,7 +343,7 @@ class ClientProtocol:
             self._open(self._greeted, outcomes)
 
     def _resume(self, welcome: Welcome) -> Collection[int]:
-        """Go on with the durable session, or begin one; return the numbers of the subscriptions that it holds."""
+        """Resume the durable session or start a new one, and return the subscription numbers that the broker has."""
         assert self.durable is not None, "not durable"
         positions = self.delivery.positions
         if positions is None or not welcome.resumed or welcome.session != self._session:
@@ -367,9 +363,9 @@ class ClientProtocol:
         return set(struct.unpack(f"<{len(welcome.held) // 4}I", welcome.held))
 
     def check_room(self, count: int) -> None:
-        """Raise RefusedError if so many more subscriptions are over the broker's limit; never without a connection.
+        """Raise RefusedError if `count` more subscriptions would exceed the connected broker's limit.
 
-        Checked here first, since the broker would open most of them before it refused one.
+        Checking locally avoids opening most of a large group before the broker refuses one.
         """
         if self.state != "open" or self.welcome is None:
             return
@@ -379,20 +375,17 @@ class ClientProtocol:
             raise RefusedError(reason, code="too_many", limit=limit)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
-        """Give subscriptions that an earlier program has left to an inbox, with the notifications that have come."""
+        """Resume an earlier program's subscriptions, moving them and their notifications to the inbox."""
         for number in numbers:
             del self.left_behind[number]
         self.durable_inboxes.take_up(numbers, inbox)
         if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
             self._read_since = True
 
-    # Streams that nobody reads -----------------------------------------------------------------------------------
+    # Unread streams
 
     def look_about(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Set the streams aside that nobody reads, and return them (`unread.py`).
-
-        For a durable session only if its broker can do that. waiting: the streams that somebody waits for.
-        """
+        """Set unread streams aside and return them; see `Unread.look`. A durable session needs the broker's support."""
         unread = self._unread.look(waiting)
         if self.delivery.positions is not None and self.sets_aside:
             for inbox in unread:
@@ -401,11 +394,11 @@ class ClientProtocol:
 
     @property
     def sets_aside(self) -> bool:
-        """Whether the connected broker can keep what a durable session's streams do not read."""
+        """Whether the client is connected to a broker that supports SetAside."""
         return self.state == "open" and self.welcome is not None and self.welcome.sets_aside
 
     def read_again(self, inbox: Inbox) -> None:
-        """Undo setting a stream aside, as somebody reads it again."""
+        """Resume a stream that was set aside, because it is being read again."""
         self.delivery.share_again(inbox)
         self._read_since = self.delivery.positions is not None
 
@@ -419,12 +412,12 @@ class ClientProtocol:
             self.durable_inboxes.collect(wide)
 
     def _say_aside_again(self) -> None:
-        """Repeat on a new connection which streams are set aside: the last one may have ended before the answer."""
+        """Resend the set-aside state on a new connection, because the previous request may have been lost."""
         delivery = self.delivery
         if not self.sets_aside or delivery.positions is None:
             self.durable_inboxes.keep_returned(delivery.inboxes)
             return
-        # What somebody has begun to read since is given back first: only so is it known to be there.
+        # Streams that are being read again must finish giving back first, so that the broker surely has them.
         read = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
         for inbox in read:
             inbox.aside = True
@@ -434,9 +427,10 @@ class ClientProtocol:
         self._read_since = bool(read)
 
     def _say_aside(self, given_back: Collection[Inbox] = ()) -> None:
-        """Tell the broker which subscriptions nobody reads.
+        """Send SetAside with the numbers of all unread subscriptions.
 
-        given_back: inboxes whose notifications go back to the broker, also those that come until it has answered.
+        Args:
+            given_back: Inboxes whose notifications return to the broker, including those that arrive before its reply.
         """
         delivery = self.delivery
         kept = self.durable_inboxes.give_back(given_back) if given_back else ()
@@ -448,7 +442,7 @@ class ClientProtocol:
                     self.durable_inboxes.given_back(inbox)
             elif given_back:
                 self.durable_inboxes.keep_returned(given_back)
-                self._read_since = True  # some of them may have been set aside before
+                self._read_since = True  # the broker may have paused some of them earlier
 
         self.requests.set_aside(
             struct.pack(f"<{len(numbers)}I", *numbers), struct.pack(f"<{len(kept)}Q", *kept), answered
@@ -467,14 +461,14 @@ class ClientProtocol:
         self.state = "open"
         self._refused_logins = 0
         if self.welcome is None and welcome.context:
-            self.requests.context = welcome.context  # an earlier program has left it in the durable session
+            self.requests.context = welcome.context  # set by an earlier program in this durable session
         self.welcome = welcome
         self.client_id = welcome.client_id or self._asked_id
         outcomes.append(Opened(welcome))
         if self.former is not None:
             self.former.successor = welcome.successor
         elif welcome.successor is not None:
-            self._output.append(_MOVE_OVER[False])  # the former connection has ended since Hello
+            self._output.append(_MOVE_OVER[False])  # the old connection closed after Hello was sent
         self._told_restored = False
         returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
         held = self._resume(welcome) if self.durable is not None else ()
@@ -494,15 +488,16 @@ class ClientProtocol:
             outcomes.append(Restored())
 
     def part(self) -> FormerSession:
-        """Begin to move: end the connection here, and return the machine that takes what still comes on it."""
+        """Start a migration: detach from the current connection, and return the state machine that drains it."""
         assert self.former is None, "a client has one former session"
-        unwritten = [frame for frame in self._output if frame in _MOVE_OVER.values()]  # of a move that has just ended
+        # left from the previous migration
+        unwritten = [frame for frame in self._output if frame in _MOVE_OVER.values()]
         self.former = FormerSession(self._reader, self.delivery, unwritten)
         self.connection_lost()
         return self.former
 
     def settle(self) -> set[Inbox]:
-        """End the move: deliver what the new connection has brought meanwhile; return the inboxes that got some."""
+        """Finish the migration: deliver the new connection's buffered notifications, and return their inboxes."""
         former, self.former = self.former, None
         assert former is not None, "no move is under way"
         touched = former.end()
@@ -522,5 +517,5 @@ class ClientProtocol:
 
 
 def publication_limits(welcome: Welcome) -> Limits:
-    """Return what a publication may be on this connection: it has to fit a frame alone."""
+    """Return the publication size limits for a connection. A single publication must fit in one frame."""
     return Limits(welcome.attributes, welcome.string_bytes, welcome.frame_bytes - FRAME_OVERHEAD - 4)

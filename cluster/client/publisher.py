@@ -1,7 +1,7 @@
-"""What a client offers to publishers.
+"""The publishing methods of `Client`.
 
-Cancelling any call is safe. A publication that has no number yet is not sent, one that has a number is sent; either way
-no number is left out.
+All of them can be cancelled safely. A publication is sent if and only if it already has a sequence number, so
+cancelling never leaves a gap.
 """
 
 from __future__ import annotations
@@ -27,15 +27,17 @@ from cluster.wire.frames import (
 )
 
 WHOLE_BATCH_WINDOW = 256
-"""From this window on, which a new connection has, `publish_many` reads whole batches. So short lists that are
-published side by side don't mix. With a smaller window the client is being slowed down, and reads less ahead."""
+"""The publish window from which `publish_many` reads full batches, so that short concurrent lists do not interleave.
+
+A new connection has this window. A smaller one means that the client is throttled, so it reads ahead less.
+"""
 
 Acknowledge = Literal["none", "matched", "stored"]
 _LEVELS: dict[str, int] = {"none": ACKNOWLEDGE_NONE, "matched": ACKNOWLEDGE_MATCHED, "stored": ACKNOWLEDGE_STORED}
 
 
 class PublishingClient:
-    """Publishes readings, and ends the validity of earlier ones."""
+    """The part of `Client` that publishes readings and withdraws retained ones."""
 
     _channel: Channel
     _packer: AttributePacker
@@ -43,25 +45,30 @@ class PublishingClient:
     async def publish(
         self, attributes: Mapping[str, Any], *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
     ) -> int:
-        """Publish one reading; return its sequence, by which `unpublish` knows it.
+        """Publish one reading, waiting first if the publish window is full or the client is reconnecting.
 
-        Shape:   name -> bool, int, float, str or None; nested mappings are flattened with dots.
-        Returns: with "matched", when it is matched and handed to every connection point with a subscriber for it.
-                 With "stored", when it is also in the cluster's matched output, on disk; one that nobody subscribes to
-                 is only there with `output.all`.
-                 With "none", when there was room in the window; it is then written next.
-        valid_for: how long (seconds, "10m", a timedelta) it is also given to new subscriptions with initial="valid";
-                 math.inf for until it is unpublished, 0 for not at all. Rounded to milliseconds. What is sent again, as
-                 it was not acknowledged, is valid for so long from then on.
-        key:     with valid_for: it replaces the valid publication with the same key, whoever published that, wherever.
-                 There is one at a time. RejectedError if this user may not publish the one that is valid.
-        Waits:   while the window is used up or the connection is renewed.
-        Raises:  RejectedError for what can't be published; mostly before anything is sent, else by the cluster. Also
-                 if it was delivered, but there was no room to keep it as valid. With "none" what the cluster refuses
-                 is only counted (`rejected`, `not_kept`). ValueError for a bad argument.
-                 With "stored": OverloadedError where the disk has no room: it was delivered, and is not stored;
-                 RefusedError where the cluster has no matched output.
-                 ConnectionLostError when the client has ended: the publication may have been delivered or not.
+        Args:
+            attributes: Maps names to bool, int, float, str or None. Nested mappings are flattened with dots.
+            ack: When to return. "none": as soon as the publication is queued for sending; rejections are then only
+                counted, in `rejected` and `not_kept`. "matched": when it has reached the connection points of all its
+                subscribers. "stored": when it is also on disk in the matched output, which includes publications
+                without subscribers only with `output.all`.
+            valid_for: How long to retain the publication for new subscriptions with `initial="valid"`: seconds, a
+                string such as "10m", or a timedelta, rounded to milliseconds. `math.inf` retains it until `unpublish`.
+                A retransmission can restart the period.
+            key: A replacing key, which requires `valid_for`. The publication replaces the retained one with the same
+                key, from any publisher.
+
+        Returns:
+            The publication's sequence number, which `unpublish` accepts.
+
+        Raises:
+            RejectedError: The publication is invalid or not permitted, it would replace one that this user may not
+                publish, or it was delivered but could not be retained.
+            OverloadedError: With "stored", it was delivered but the disk is full.
+            RefusedError: With "stored", the cluster has no matched output.
+            ConnectionLostError: The client has ended. The publication may or may not have been delivered.
+            ValueError: Another argument is invalid.
         """
         level = self._check_level(ack)
         valid_for_ms = _valid_for_ms(valid_for)
@@ -103,7 +110,7 @@ class PublishingClient:
         return level
 
     def _check_key(self, key: str) -> None:
-        """Refuse what can be no replacing key. Raises ValueError; RefusedError for a cluster that knows none."""
+        """Raise ValueError for an invalid replacing key, or RefusedError if the cluster does not support keys."""
         if not isinstance(key, str) or not key:
             raise ValueError(f"key is {key!r}, it must be a string that is not empty")
         try:
@@ -119,15 +126,19 @@ class PublishingClient:
     async def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
     ) -> None:
-        """End the validity of a publication of this client id; nothing happens to one that is not valid.
+        """Withdraw a retained publication, so that subscriptions opened after this returns do not receive it.
 
-        sequence: as `publish` returned it. instance: of the client that published it (`Notification.instance`), "any"
-                  for whichever; None for this one.
-        key:      instead of a sequence: of the publication with this replacing key, whoever published it. RefusedError
-                  if this user may not publish it.
-        Returns:  when no connection point has it any more: a subscription opened after this is not given it. What
-                  is sent again under that number afterwards, as after a lost connection, is not valid either.
-        Raises:   ConnectionLostError when the client has ended. Cancelling this does not take it back.
+        It is not an error if the publication is not retained. A later retransmission of it is not retained either.
+        Cancelling the call does not undo the request.
+
+        Args:
+            sequence: The number that `publish` returned to a client with this client id.
+            instance: The instance that published it (`Notification.instance`), "any", or None for this client.
+            key: Instead of `sequence`, the replacing key of a publication from any publisher.
+
+        Raises:
+            RefusedError: This user is not allowed to publish the publication that has this key.
+            ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
         if key is not None:
@@ -147,16 +158,23 @@ class PublishingClient:
         ack: Acknowledge = "matched",
         valid_for: Duration = 0,
     ) -> int:
-        """Publish readings one after the other without waiting for each; return how many.
+        """Publish readings in order, without waiting for each acknowledgement.
 
-        valid_for: of each, as in `publish`.
-        An ordinary iterable is read in batches, as fast as the window allows; an asynchronous one is read one by one,
-        and what it has given is sent whenever it waits.
-        Returns: as `publish`, when that is so for all of them.
-        Raises:  RejectedError: from here at the first that can't be published, which ends the reading; from
-                 the cluster at the end, for the first one refused, saying how many were. What the iterable raises
-                 passes through. In all these cases everything before is published.
-                 ConnectionLostError when the client has ended.
+        If the iterable raises an exception or yields an invalid publication, everything before it is still published.
+
+        Args:
+            publications: An iterable, which is read in batches as fast as the publish window allows. An asynchronous
+                iterable is read item by item, and pending items are sent whenever it suspends.
+            ack: As in `publish`. The call returns when all publications have reached this level.
+            valid_for: As in `publish`, for each publication.
+
+        Returns:
+            The number of publications.
+
+        Raises:
+            RejectedError: Immediately for a publication that the client finds invalid, or at the end with the count and
+                the first reason for those that the cluster rejected.
+            ConnectionLostError: The client has ended.
         """
         progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         try:
@@ -172,7 +190,7 @@ class PublishingClient:
                         await progress.add(batch)
                     if trouble is not None:
                         raise trouble
-                    # A window that never fills would keep the answers from being read.
+                    # Yield to the event loop. Otherwise, if the window never fills, acknowledgements are never read.
                     await asyncio.sleep(0)
         except Exception:
             await progress.settle()
@@ -182,7 +200,7 @@ class PublishingClient:
         return progress.count
 
     def _pack_batch(self, publications: Iterator[Mapping[str, Any]]) -> tuple[list[bytes], bool, Exception | None]:
-        """Return one frame's worth, whether there may be more, and what went wrong after it."""
+        """Encode up to one frame of publications. Return them, whether more may follow, and any exception raised."""
         publishing = self._channel.protocol.publishing
         room = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
         room_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
@@ -202,7 +220,7 @@ class PublishingClient:
     async def _publish_packed(
         self, batches: AsyncIterable[list[bytes]], ack: Acknowledge, valid_for: Duration = 0
     ) -> int:
-        """As publish_many, for publications that were packed elsewhere."""
+        """Like `publish_many`, for batches of already encoded publications."""
         progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         async for batch in batches:
             await progress.add(batch)

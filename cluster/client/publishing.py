@@ -1,18 +1,16 @@
-"""What this client publishes: numbered, within the window, kept until acknowledged.
+"""Assign sequence numbers to a client's publications, apply flow control, and buffer them until acknowledged.
 
-    offered    waits for room; has no number yet and may be withdrawn without a trace
-    admitted   has its sequence numbers for good; lies in a chunk that waits to be sent
-    sent       written on the present connection; in flight
-    settled    acknowledged, and dropped from here
+    offered    waiting for window space; has no sequence number yet and can be withdrawn
+    admitted   has its final sequence numbers, and is queued for sending
+    sent       in flight on the current connection
+    settled    acknowledged and removed from the buffer
 
-Numbers are given in the order of the offers, without holes, and only when there is room and a connection. So a
-withdrawn offer leaves no hole, and publications that nobody can take do not pile up here: what is admitted is at most
-the broker's window, or one offer where that alone is larger. When the connection ends, what was sent
-counts as waiting again; the next connection gets it under the same numbers, and the broker drops what it has
-already. Consecutive offers of one acknowledgement level and validity are joined into a chunk, which becomes one Publish
-frame; a chunk is cut again where the credit or the frame limit of a later connection asks for it.
+Sequence numbers are assigned in order, without gaps, and only while there is a connection and window space. The buffer
+therefore holds at most one window, or one offer that is larger than the window. After a lost connection, sent
+publications are retransmitted under the same numbers and the broker drops duplicates.
 
-No clock, no socket: the caller passes on what `take` returns and what the broker answers.
+Consecutive offers with the same acknowledgement level and validity are merged into a chunk, which becomes one Publish
+frame. A chunk is split if the credit or the frame size limit requires it.
 """
 
 from __future__ import annotations
@@ -27,21 +25,20 @@ from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Publish
 
 CHUNK_COUNT_MAX = 1024
 CHUNK_BYTES_MAX = 64 * 1024
-# Tag, sequence, level and the two headers of a Publish frame, with room to spare.
+# An upper bound on the bytes of a Publish frame other than its lengths and payload.
 FRAME_OVERHEAD = 64
 
 
 class Offer:
-    """Publications that are admitted together, in order.
+    """The encoded publications of one publish call or batch, which are admitted to the window together.
 
-    first_sequence: 0 until admitted; then the number of the first.
-    time_us:        when, microseconds since 1970; 0 for not said. Offers that go in one frame bear the first one's.
-    rejected:       (sequence, reason) of those that the cluster refused, or did not keep as valid; complete when
-                    settled.
-    settled:        with acknowledgement: everything in it is acknowledged or rejected; without: it is admitted.
-    lost:           the client ended before it was settled.
-    changed:        called with the offer, by the shell and not by this machine, when it is admitted later than at
-                    once, settled, or lost.
+    Attributes:
+        first_sequence: The first publication's sequence number, or 0 until the offer is admitted.
+        time_us: The publication time in Unix microseconds, or 0. Offers merged into one frame use the first one's.
+        rejected: (sequence, reason) of the publications that the cluster rejected or did not retain.
+        settled: Whether all are acknowledged or rejected. With `ack="none"`, whether the offer is admitted.
+        lost: Whether the client ended before the offer was settled.
+        changed: A callback for when the offer is admitted after waiting, settled, or lost.
     """
 
     __slots__ = (
@@ -88,8 +85,10 @@ class Offer:
 
 
 class _Chunk:
-    """Consecutive publications of one level and validity: `packed[start:]`, the first of them numbered
-    `first_sequence`. keys: the replacing key of each, from the first of `packed` on; empty if none has one."""
+    """Consecutive publications `packed[start:]` with the same acknowledgement level and validity.
+
+    `keys` is parallel to `packed`, or empty if no publication has a replacing key.
+    """
 
     __slots__ = ("acknowledge", "first_sequence", "keys", "packed", "size", "start", "time_us", "valid_for_ms")
 
@@ -102,7 +101,7 @@ class _Chunk:
         self.keys: list[str] = []
         self.start = 0
         self.size = 0
-        """Bytes in packed[start:]."""
+        """The total bytes of `packed[start:]`."""
 
     @property
     def count(self) -> int:
@@ -110,11 +109,11 @@ class _Chunk:
 
     @property
     def end(self) -> int:
-        """The number after the last one's."""
+        """The sequence number after the chunk's last publication."""
         return self.first_sequence + len(self.packed) - self.start
 
     def skip(self, count: int) -> int:
-        """Forget the first ones; return their bytes."""
+        """Drop the first `count` publications, and return their size in bytes."""
         size = sum(map(len, self.packed[self.start : self.start + count]))
         self.start += count
         self.first_sequence += count
@@ -122,7 +121,7 @@ class _Chunk:
         return size
 
     def cut(self, count: int) -> _Chunk:
-        """Split the first ones off and return them as a chunk of their own."""
+        """Split off the first `count` publications as a new chunk."""
         head = _Chunk(self.first_sequence, self.acknowledge, self.valid_for_ms, self.time_us)
         head.packed = self.packed[self.start : self.start + count]
         head.keys = self.keys[self.start : self.start + count]
@@ -131,10 +130,7 @@ class _Chunk:
 
 
 class Publishing:
-    """The publisher's half of a client. Cost: O(1) a publication and O(1) a frame, amortised.
-
-    first_sequence: the number of the first publication.
-    """
+    """The state machine for a client's outgoing publications. Costs amortised O(1) per publication and per frame."""
 
     def __init__(self, first_sequence: int = 1) -> None:
         self.window = 0
@@ -142,39 +138,39 @@ class Publishing:
         self.frame_bytes = 0
         self.next_sequence = first_sequence
         self.acknowledged = first_sequence - 1
-        """Everything up to here is settled; always < next_sequence."""
+        """All publications up to this sequence number are acknowledged. Always below `next_sequence`."""
         self.rejected_count = 0
-        """Publications that the cluster refused since the client began, whatever the level."""
+        """The total number of publications that the cluster rejected."""
         self.not_kept_count = 0
-        """Publications that the cluster matched and did not keep as valid."""
+        """The total number of publications that the cluster matched but did not retain."""
         self._connected = False
         self._in_flight_upto = self.acknowledged
-        """The last number written on this connection, or `acknowledged` if that is larger."""
+        """The last sequence number sent on this connection, or `acknowledged` if that is higher."""
         self._size = 0
-        """Bytes of everything admitted and not settled."""
+        """The bytes of all admitted, unacknowledged publications."""
         self._in_flight_size = 0
         self._offers: deque[Offer] = deque()
         self._waiting: deque[_Chunk] = deque()
         self._sent: deque[_Chunk] = deque()
         self._unsettled: deque[Offer] = deque()
-        """Admitted offers that asked for acknowledgement, by number."""
+        """Admitted offers that are waiting for an acknowledgement, in sequence order."""
 
     @property
     def unacknowledged(self) -> int:
-        """Publications admitted and not settled."""
+        """The number of admitted, unacknowledged publications."""
         return self.next_sequence - 1 - self.acknowledged
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes admitted and not sent."""
+        """The bytes of admitted publications that have not been sent."""
         return self._size - self._in_flight_size
 
     @property
     def drained(self) -> bool:
-        """Nothing waits to be sent, and nothing waits for an acknowledgement that somebody asked for."""
+        """Whether everything is sent, and every acknowledgement that a caller requested has arrived."""
         return not self._offers and not self._waiting and not self._unsettled
 
-    # From the application ----------------------------------------------------------------------------------------
+    # Calls from the application
 
     def offer(self, offer: Offer) -> bool:
         """Queue the offer; return whether it was admitted at once."""
@@ -185,24 +181,24 @@ class Publishing:
         return False
 
     def withdraw(self, offer: Offer) -> list[Offer]:
-        """Take the offer back if it is not admitted; return the offers that are admitted in its place."""
+        """Withdraw the offer unless it is already admitted, and return the offers that can now be admitted."""
         if offer.first_sequence == 0:
             offer.withdrawn = True
             offer.packed = ()
         offer.changed = None
         return self._admit_all()
 
-    # From the broker ---------------------------------------------------------------------------------------------
+    # Connection events
 
     def connected(self, window: int, window_bytes: int, frame_bytes: int) -> list[Offer]:
-        """Begin a connection with this credit; return the offers that it admits."""
+        """Apply a new connection's limits, and return the offers that can now be admitted."""
         assert not self._sent, "the last connection was not ended"
         self.window, self.window_bytes, self.frame_bytes = window, window_bytes, frame_bytes
         self._connected = True
         return self._admit_all()
 
     def disconnected(self) -> None:
-        """End the connection: what was in flight waits again, under the same numbers."""
+        """Requeue the in-flight publications for retransmission under the same sequence numbers."""
         self._connected = False
         self._waiting.extendleft(reversed(self._sent))
         self._sent.clear()
@@ -210,9 +206,10 @@ class Publishing:
         self._in_flight_size = 0
 
     def acknowledge(self, frame: Acknowledged) -> list[Offer]:
-        """Settle everything up to `frame.upto`; return the offers that it settles or admits, in order.
+        """Apply a cumulative acknowledgement, and return the offers that it settles or admits, in order.
 
-        Raises: CodecError for a number that was never used.
+        Raises:
+            CodecError: The frame acknowledges a sequence number that was never used.
         """
         upto = frame.upto
         if not 0 <= upto < self.next_sequence:
@@ -237,7 +234,7 @@ class Publishing:
         return changed
 
     def take(self) -> list[bytes]:
-        """Return the frames that the credit allows, in order, encoded. They count as sent."""
+        """Return as many encoded Publish frames as the credit allows, and mark them as sent."""
         frames: list[bytes] = []
         while self._waiting and self._connected:
             chunk = self._waiting[0]
@@ -268,7 +265,7 @@ class Publishing:
         return frames
 
     def abandon(self) -> list[Offer]:
-        """Give up everything, at the end of the client; return the offers that nobody will settle any more."""
+        """Discard all publications when the client ends, and return the unsettled offers, now marked as lost."""
         lost = [*self._unsettled, *(offer for offer in self._offers if not offer.withdrawn)]
         for offer in lost:
             offer.lost = True
@@ -278,7 +275,7 @@ class Publishing:
         return lost
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. This is slow and meant for tests."""
         chunks = [*self._sent, *self._waiting]
         assert all(chunk.count > 0 for chunk in chunks)
         assert all(chunk.size == sum(map(len, chunk.packed[chunk.start :])) for chunk in chunks)
@@ -293,13 +290,13 @@ class Publishing:
         assert all(offer.first_sequence for offer in self._unsettled)
         assert not any(offer.first_sequence for offer in self._offers)
 
-    # Inside ------------------------------------------------------------------------------------------------------
+    # Helpers
 
     def _room(self, offer: Offer) -> bool:
         if not self._connected:
             return False
         unacknowledged = self.next_sequence - 1 - self.acknowledged
-        # An offer that is larger than the whole window is admitted alone and sent in parts.
+        # An offer larger than the whole window is admitted alone, and sent in parts.
         return unacknowledged == 0 or (
             unacknowledged + len(offer.packed) <= self.window and self._size + offer.size <= self.window_bytes
         )
@@ -352,9 +349,8 @@ class Publishing:
         size = 0
         for count in range(max(room, 0)):
             size += len(chunk.packed[chunk.start + count])
-            # With nothing in flight one publication always goes, be it larger than the credit in bytes (the broker
-            # lets it, or no answer would ever raise the credit) or than a frame (the limit has shrunk since it was
-            # checked, and the broker's refusal says so better than silence here).
+            # With nothing in flight, always send one publication. The broker accepts it even above the byte credit,
+            # which could otherwise never grow. If it exceeds a reduced frame limit, the broker reports an error.
             alone = count == 0 and self._in_flight_upto == self.acknowledged
             if not alone and (size > room_bytes or not self._fits(count + 1, size)):
                 return count
@@ -364,7 +360,7 @@ class Publishing:
         return size + 4 * count + FRAME_OVERHEAD <= self.frame_bytes
 
     def _forget(self, chunks: deque[_Chunk], upto: int) -> int:
-        """Drop what is settled from the front; return its bytes."""
+        """Drop the publications up to sequence number `upto` from the queue, and return their size in bytes."""
         size = 0
         while chunks and chunks[0].first_sequence <= upto:
             chunk = chunks[0]
@@ -377,7 +373,7 @@ class Publishing:
         return size
 
     def _reject(self, rejected: list[tuple[int, str]], upto: int) -> int:
-        """Tell the offers; return how many publications it is about."""
+        """Record the rejections in their offers, and return how many were new."""
         count = 0
         for sequence, reason in rejected:
             if not self.acknowledged < sequence <= upto:

@@ -1,18 +1,17 @@
-"""The subscriptions that this client holds, and its requests that have no answer yet.
+"""Track a client's subscriptions and its pending requests across reconnects.
 
-Every change of a subscription is a request: open, update, close; and so is the end of a publication's validity. A
-request stays here until Done or Refused; where the connection ends first it is sent again on the next one, after the
-subscriptions that were held have been restored under their numbers with the filter last confirmed. So a lost connection
-never leaves a request undecided, and an update that was under way is decided by the broker again.
+A request stays pending until the broker replies. After a reconnect, the client first restores its context and its
+confirmed subscriptions under their old numbers, and then resends the pending requests. A lost connection therefore
+never leaves a request undecided.
 
-    number free -> opening -> held -> closing -> free          each arrow is an answer; opening -> free when refused
+    free -> opening -> open -> closing -> free        a refused open returns to free
 
-The hard cases. An application that gives up a subscribe half way has its subscription closed behind the
-open, so that nothing stays behind at the broker. A restore that the broker refuses (its limits may have
-changed) ends the subscription: it is told to the application and closed, for an update may be on its way behind it.
-A new connection holds nothing at the broker, so the answer to a repeated close may be a refusal: that counts as closed.
+Edge cases:
 
-The context is restored in the same way, before the subscriptions: the values last confirmed, then the pending changes.
+* If the application cancels a subscribe, a close request follows the open, so nothing remains at the broker.
+* If the broker refuses a restore, for example under new limits, the application is notified. The subscription is also
+  closed explicitly, because an update may be in flight behind the restore.
+* A resent close may be refused, because the new connection never had the subscription. That counts as closed.
 """
 
 from __future__ import annotations
@@ -47,9 +46,9 @@ from cluster.wire.frames import (
 NUMBER_COUNT = 1 << SUBSCRIPTION_BITS
 
 RESTORES_UNDERWAY = 64
-"""At most without an answer, while a former session serves the client as well: some 4 ms of the broker's time."""
+"""Maximum restore requests in flight during a migration, which is about 4 ms of work for the broker."""
 NO_NUMBER = -1
-"""Of a request that is about no subscription."""
+"""The subscription number of a request that concerns no subscription."""
 
 ContextValue = bool | int | float | str
 Kind = Literal[
@@ -68,16 +67,15 @@ Kind = Literal[
 
 
 class Request:
-    """Something asked of the broker: a change of one subscription, the end of a publication's validity (instance,
-    sequence; or key), or to keep what nobody reads (numbers, kept: as in the frame).
+    """A request to the broker and, once answered, its result. Which fields are used depends on `kind`.
 
-    values:  of a change of the context; None removes one.
-    error:   set when the broker refused it.
-    lost:    the client ended before it was answered.
-    repeated: it was sent before, on this connection or an earlier one.
-    define:  what is asked about conditions; conditions: the answer to it.
-    judged:  the answer to a question about a subscription.
-    settled: called with the request, by the shell and not by this machine, once it is answered or lost.
+    Attributes:
+        settled: A callback that the shell calls with the request once it is answered or lost.
+        error: The exception for the broker's refusal, if any.
+        lost: Whether the client ended before the reply.
+        repeated: Whether the request has been sent before.
+        judged: The reply to a Judge request.
+        conditions: The reply to a Define request.
     """
 
     __slots__ = (
@@ -118,26 +116,26 @@ class _Entry:
 
     def __init__(self, policy: str, valid: bool) -> None:
         self.valid = valid
-        """It is to be given what is valid, whenever it is opened."""
+        """Whether to request retained publications each time the subscription is opened or restored."""
         self.filter: str | None = None
-        """The filter that the broker has confirmed; None while opening."""
+        """The filter that the broker last confirmed, or None while the subscription is opening."""
         self.policy = policy
         self.closing = False
 
 
 class Requests:
-    """The subscriber's control half of a client."""
+    """The state machine for a client's subscriptions and other requests."""
 
     def __init__(self) -> None:
         self._entries: dict[int, _Entry] = {}
         self._pending: dict[int, Request] = {}
-        """Requests without an answer, by id, which is also their order."""
+        """Unanswered requests by id, in the order in which they were made."""
         self._restoring: set[int] = set()
-        """Ids of the restores among them."""
+        """The ids of the pending restore requests."""
         self._to_restore: deque[int] = deque()
-        """Numbers of those that follow when some of these are answered."""
+        """The numbers of subscriptions whose restore request has not been sent yet."""
         self.context: dict[str, ContextValue] = {}
-        """The values of `$names`, as the broker has confirmed them; replaced, never changed in place."""
+        """The confirmed values of `$names`. The dict is replaced and never modified in place."""
         self._next_id = 1
         self._next_number = 0
         self._connected = False
@@ -146,31 +144,31 @@ class Requests:
 
     @property
     def restoring(self) -> bool:
-        """Whether the new connection does not yet hold every subscription that the last one held."""
+        """Whether subscriptions are still being restored on the new connection."""
         return bool(self._restoring or self._to_restore)
 
     def closable(self, number: int) -> bool:
-        """Say whether the number is in use and not closing."""
+        """Return whether the subscription exists and is not already closing."""
         entry = self._entries.get(number)
         return entry is not None and not entry.closing
 
     def filter_of(self, number: int) -> str:
-        """Return the filter of a subscription, as the broker last confirmed it; "" for one that is not held."""
+        """Return a subscription's last confirmed filter, or "" if it has none."""
         entry = self._entries.get(number)
         return "" if entry is None else entry.filter or ""
 
     def knows(self, number: int) -> bool:
-        """Say whether the broker may still use the number."""
+        """Return whether the broker may still use this subscription number."""
         return number in self._entries
 
     @property
     def open_count(self) -> int:
-        """How many subscription numbers the broker may still use."""
+        """The number of subscriptions that the broker may still have, including those that are closing."""
         return len(self._entries)
 
     @property
     def count(self) -> int:
-        """Subscriptions that are open, or asked for, and are not being closed."""
+        """The number of subscriptions that are open or opening, excluding those that are closing."""
         return sum(not entry.closing for entry in self._entries.values())
 
     def open(
@@ -181,13 +179,14 @@ class Requests:
         *,
         valid: bool = False,
     ) -> Request:
-        """Ask for a subscription under a new number. valid: with what is valid then.
+        """Request a subscription under a new number. With `valid`, it first receives the retained publications.
 
-        Raises: RefusedError when all 2**20 numbers are taken.
+        Raises:
+            RefusedError: All 2**20 subscription numbers are in use.
         """
         if len(self._entries) >= NUMBER_COUNT:
             raise RefusedError("every subscription number is in use", code="too_many", limit=NUMBER_COUNT)
-        # Numbers are used again as late as possible: what an application wrote down stays unambiguous.
+        # Reuse numbers as late as possible, so that ids saved by the application stay unambiguous.
         while self._next_number in self._entries:
             self._next_number = (self._next_number + 1) % NUMBER_COUNT
         number = self._next_number
@@ -196,18 +195,18 @@ class Requests:
         return self._request("open", number, filter, policy, settled)
 
     def update(self, number: int, filter: str, settled: Callable[[Request], None] | None = None) -> Request:
-        """Ask for another filter of a subscription that is held."""
+        """Request a new filter for an open subscription."""
         return self._request("update", number, filter, self._entries[number].policy, settled)
 
     def close(self, number: int, settled: Callable[[Request], None] | None = None) -> Request:
-        """Ask for the end of a subscription, held or opening."""
+        """Request that an open or opening subscription be closed."""
         entry = self._entries[number]
         assert not entry.closing, f"subscription {number} is closed twice"
         entry.closing = True
         return self._request("close", number, "", "", settled)
 
     def adopt(self, number: int, filter: str, policy: str) -> None:
-        """Take over a subscription that the broker holds, as an earlier program has opened it."""
+        """Register a subscription that an earlier program opened in the durable session."""
         entry = self._entries.setdefault(number, _Entry(policy, False))
         entry.filter = filter
         self._next_number = max(self._next_number, (number + 1) % NUMBER_COUNT)
@@ -215,14 +214,11 @@ class Requests:
     def unpublish(
         self, instance: int | None, sequence: int, settled: Callable[[Request], None] | None = None, key: str = ""
     ) -> Request:
-        """Ask for the end of a publication's validity. instance: the publisher's at the time, None for any.
-
-        key: if it is not empty, the publication with this replacing key is meant, whoever published it.
-        """
+        """Request the withdrawal of a retained publication. The arguments are as in the Unpublish frame."""
         return self._request("unpublish", NO_NUMBER, "", "", settled, instance, sequence, key)
 
     def set_aside(self, numbers: bytes, kept: bytes, settled: Callable[[Request], None]) -> Request:
-        """Tell the broker which subscriptions of a durable session nobody reads; not repeated after a reconnect."""
+        """Send a SetAside request. Unlike other requests, it is not resent after a reconnect."""
         request = Request(self._next_id, "set aside", NO_NUMBER, "", "", settled)
         request.numbers, request.kept = numbers, kept
         self._next_id += 1
@@ -231,11 +227,11 @@ class Requests:
         return request
 
     def judge(self, number: int) -> Request:
-        """Ask whether a subscription can match readings such as were published lately."""
+        """Request a check of a subscription against the attributes of recent publications."""
         return self._request("judge", number, "", "", None)
 
     def define(self, frame: Define) -> Request:
-        """Ask for a condition to be defined or removed, or for their list."""
+        """Request that a condition be defined or removed, or that conditions be listed."""
         request = Request(self._next_id, "define", NO_NUMBER, "", "", None)
         request.define = replace(frame, request=request.id)
         self._next_id += 1
@@ -245,29 +241,30 @@ class Requests:
         return request
 
     def tell_again(self, number: int) -> Request:
-        """Ask for what holds now by a subscription's rule."""
+        """Request that a subscription's rule re-emit its current state."""
         return self._request("tell again", number, "", "", None)
 
     def set_context(
         self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None
     ) -> Request:
-        """Ask for other values of `$names`; None removes one."""
+        """Request new values for `$names`. None removes a name."""
         return self._request("context", NO_NUMBER, "", "", settled, values=values)
 
     def connected(
         self, *, waiting: bool = False, held: Collection[int] = (), context: Mapping[str, ContextValue] | None = None
     ) -> None:
-        """Begin a connection: restore what is held, repeat what is pending.
+        """Restore the context and subscriptions on a new connection, and resend the pending requests.
 
-        held:    what the broker has kept of a durable session, and need not be restored.
-        context: the values that the broker has; None if it knows no contexts.
-        waiting: the client moves: only restore what is held, a little at a time, as the former session still serves
-                 it; both are to hold the same. Everything else waits for `go_on`.
+        Args:
+            waiting: Whether the client is migrating. Restores are then paced and other requests wait for `finish_move`,
+                so that the old and the new session have the same subscriptions.
+            held: The subscriptions that a durable session still has, which need no restoring.
+            context: The broker's values of `$names`, or None if it does not support contexts.
         """
         self._connected = True
         self._waiting = waiting
         repeat = list(self._pending.values())
-        if context is not None and repr(context) != repr(self.context):  # `==` takes 1 for True
+        if context is not None and repr(context) != repr(self.context):  # repr, because 1 == True
             self._restoring.add(self._request("restore context", NO_NUMBER, "", "", None, values=self.context).id)
         for number, entry in self._entries.items():
             if entry.filter is not None and not entry.closing and number not in held:
@@ -278,12 +275,12 @@ class Requests:
                 self._send(request)
 
     def resumed(self) -> None:
-        """Take note that the durable session is the same as before, so that no rule has lost its state."""
+        """Record that the same durable session was resumed, so resent requests must not restart their rules."""
         for request in self._pending.values():
             request.repeated = False
 
     def _restore(self, most: int) -> None:
-        """Ask for subscriptions to be restored, until so many requests are unanswered or none is left."""
+        """Send restore requests until `most` are in flight or none remain."""
         while self._to_restore and len(self._restoring) < most:
             number = self._to_restore.popleft()
             entry = self._entries[number]
@@ -291,7 +288,7 @@ class Requests:
             self._restoring.add(self._request("restore", number, entry.filter, entry.policy, None).id)
 
     def go_on(self) -> None:
-        """Send the requests that have waited for the end of a move."""
+        """Send the requests that were deferred during a migration."""
         if self._waiting:
             self._restore(len(self._restoring) + len(self._to_restore))
             self._waiting = False
@@ -300,7 +297,7 @@ class Requests:
                     self._send(request)
 
     def disconnected(self) -> None:
-        """End the connection: restores are forgotten, the next connection begins them afresh."""
+        """Handle a lost connection by dropping restore and SetAside requests, which the next connection recreates."""
         self._connected = self._waiting = False
         self._output.clear()
         for id in (*self._restoring, *(one.id for one in self._pending.values() if one.kind == "set aside")):
@@ -309,9 +306,10 @@ class Requests:
         self._to_restore.clear()
 
     def answer(self, frame: Done | Refused | Judged | Defined) -> Request:
-        """Take an answer and return the request that it settles.
+        """Apply the broker's reply, and return the request that it completes.
 
-        Raises: CodecError for a request that was not made.
+        Raises:
+            CodecError: No request with this id is pending.
         """
         request = self._pending.pop(frame.request, None)
         if request is None:
@@ -346,12 +344,12 @@ class Requests:
         return request
 
     def take(self) -> list[bytes]:
-        """Return the encoded frames that are to be written, in order."""
+        """Return the encoded frames to write, in order."""
         output, self._output = self._output, []
         return output
 
     def abandon(self) -> list[Request]:
-        """Give up everything, at the end of the client; return the requests that nobody will answer."""
+        """Discard all state when the client ends, and return the application's requests, now marked as lost."""
         lost = [
             request
             for request in self._pending.values()
@@ -368,7 +366,7 @@ class Requests:
         return lost
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert all invariants. This is slow and meant for tests."""
         assert all(request.id == id for id, request in self._pending.items())
         about = (
             one for one in self._pending.values() if one.number != NO_NUMBER and one.kind not in ("judge", "tell again")
@@ -421,7 +419,7 @@ class Requests:
         else:
             valid = request.kind != "update" and self._entries[request.number].valid
             initial = INITIAL_VALID if valid else INITIAL_NONE
-            # An open that had no answer may have been in force all the same, and its rule have told something.
+            # An unanswered open may still have taken effect, and its rule may have emitted results.
             again = request.kind == "restore" or request.repeated
             request.repeated = True
             frame = Subscribe(request.id, request.number, request.filter, request.policy, initial, again)
@@ -429,7 +427,7 @@ class Requests:
 
 
 def refusal(frame: Refused) -> KittiwakeError:
-    """Return the exception that says what the frame says."""
+    """Convert a Refused frame to the corresponding exception."""
     if frame.code == FilterError.code:
         return FilterError(frame.reason, position=frame.position, limit=frame.limit)
     if frame.code == PolicyError.code:

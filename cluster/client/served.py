@@ -1,14 +1,12 @@
-"""Remembers which valid publications a subscription with initial="valid" has been given, so that none comes twice.
+"""Deduplicate the retained publications that a subscription with initial="valid" receives.
 
-On each new connection the broker sends everything that is valid then, as the client may have missed something. Each
-publisher's publications come in order on every connection. So two numbers for each publisher tell what is new: the last
-one that was given as valid, and, if everything valid had been given before the last connection ended, the last one that
-came live on it.
+The broker resends all retained publications on each new connection. Each publisher's publications arrive in order, so
+two watermarks per publisher identify the new ones: the last retained one received and, if the previous connection
+delivered all retained ones, the last live one received on it. Only the PUBLISHERS_KEPT most recent publishers are
+tracked, so others can be duplicated.
 
-Bounded: remembers the PUBLISHERS_KEPT publishers heard last; what comes from others may be given again.
-
-A subscription with `$names` is given older publications whenever the context changes, so their order tells nothing.
-For these, the last NOTIFICATIONS_KEPT notifications are remembered one by one (`ServedInContext`).
+A subscription with `$names` receives older publications whenever its context changes, so watermarks do not work for it.
+`ServedInContext` instead tracks the last NOTIFICATIONS_KEPT notifications individually.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ NOTIFICATIONS_KEPT = 10_000
 
 
 class Served:
-    """What one subscription was given. complete: all that is valid has come on the present connection."""
+    """Tracks the retained publications that one subscription has received."""
 
     __slots__ = ("_given", "_live", "_whole", "complete")
 
@@ -31,34 +29,35 @@ class Served:
         self._live: Watermarks | None = None
         self._whole = False
         self.complete = False
+        """Whether all retained publications have arrived on the current connection."""
 
     def take(self, publisher: Key, sequence: int) -> bool:
-        """Note a valid publication; return whether it is new."""
+        """Record a retained publication, and return whether it is new to the subscription."""
         if self._live is not None and sequence <= self._live.upto(publisher):
             return False
         return self._given.raise_to(publisher, sequence)
 
     def connecting(self, live: Watermarks) -> None:
-        """Begin another connection. live: the last sequence of each publisher that came on the one before."""
+        """Start a new connection, given each publisher's last live sequence number on the previous one."""
         self._whole = self.complete
         self.complete = False
         self.came(live)
 
     def came(self, live: Watermarks) -> None:
-        """Note how far the last connection got with live publications; `live` is a copy for this object."""
+        """Record the previous connection's live watermarks, if it completed its retained publications. Keeps `live`."""
         if self._whole:
             self._live = live
 
 
 class ServedInContext:
-    """What a client's subscriptions with `$names` and initial="valid" have had. numbers: these subscriptions."""
+    """Deduplicates notifications for the subscriptions in `numbers`, which have `$names` and initial="valid"."""
 
     def __init__(self) -> None:
         self.numbers: set[int] = set()
         self._had: OrderedDict[tuple[int, Key, int], None] = OrderedDict()
 
     def take(self, number: int, publisher: Key, sequence: int) -> bool:
-        """Note a notification for any subscription, valid or live; return False if it is known to have had it."""
+        """Record a retained or live notification, and return False if the subscription has already received it."""
         if number not in self.numbers:
             return True
         key = number, publisher, sequence

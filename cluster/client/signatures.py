@@ -1,6 +1,6 @@
-"""The signatures of `subscribe`, one for each rule, for the asynchronous and the blocking client alike.
+"""Typed overloads of `subscribe`, one per kind of rule, shared by the asyncio and the blocking client.
 
-With them editors complete the keywords of a rule, and type checkers refuse keywords that do not go together.
+They let editors complete a rule's keywords, and type checkers reject invalid combinations.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Result_co = TypeVar("Result_co", covariant=True)
 
 
 class SubscribeMethod(Protocol[Result_co]):
-    """The method `subscribe` of a client; `Client.subscribe` describes the arguments."""
+    """The type of a client's `subscribe` method. `Client.subscribe` describes the arguments."""
 
     @overload
     def __call__(
@@ -89,5 +89,5 @@ class SubscribeMethod(Protocol[Result_co]):
 
 
 def with_rule_keywords(method: Callable[..., Result_co]) -> SubscribeMethod[Result_co]:
-    """Give a method the signatures of `subscribe`. At run time the method is unchanged."""
+    """Give a method the overloads of `subscribe` for type checkers, without changing it at run time."""
     return method

@@ -1,8 +1,7 @@
-"""What the application reads: the stream of one subscription, of a group of them, or of the whole client.
+"""The asynchronous iterators over the notifications of one subscription, of a group, or of the whole client.
 
-A stream is an asynchronous iterator. While something is queued, `async for` runs without suspending and without
-touching the event loop, so it costs what a callback would. A stream that is not read is set aside after a while, so
-that the others go on (`unread.py`); close what you do not read.
+While notifications are queued, `async for` does not suspend, so it is as cheap as a callback. Close streams that you do
+not read. An unread stream is eventually set aside so that it cannot block the others (`core/unread.py`).
 """
 
 from __future__ import annotations
@@ -29,23 +28,26 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
 
 Initial = Literal["none", "valid"]
-"""Which earlier publications a subscription is given: none, or those that are valid when it is opened."""
+"""Whether a new subscription first receives the retained ("valid") publications that match it."""
 Policy = str
-"""What the broker does when a stream is not read in time: "block", "drop_oldest", "drop_newest", "disconnect", or
-"latest_per_key(attribute)", which `latest_per_key("attribute")` spells for any name. The broker judges it."""
+"""A slow-consumer policy: "block", "drop_oldest", "drop_newest", "disconnect" or "latest_per_key(attribute)".
+
+The function `latest_per_key` builds the last form for any attribute name. The broker validates the policy.
+"""
 
 
 class Stream(abc.ABC):
     """An asynchronous iterator over notifications, in the broker's order.
 
-    Several tasks may read one stream; each notification goes to one of them. Usable in `async with`: it is closed then.
+    Iteration stops when the stream or the client is closed. `async with` closes the stream on exit. Several tasks may
+    read one stream, and each notification goes to one of them.
 
-    Of a durable session a notification is acknowledged when the stream is asked for the next one, so that what a
-    program was at work on when it died comes again. With several tasks at one stream, `manual_ack` is for you.
+    In a durable session, a notification is acknowledged when the next one is requested, so one that was being processed
+    during a crash is redelivered. Use `manual_ack` if several tasks read the stream.
 
-    Ends:    with StopAsyncIteration after `close`, of it or of the client.
-    Raises:  ConnectionLostError when the client ended otherwise, or what refused the subscription when it could not
-             be restored; after everything queued has been handed out.
+    Raises:
+        ConnectionLostError: After the queued notifications, if the client ended other than by `close`.
+        KittiwakeError: After the queued notifications, if the broker refused to restore the subscription.
     """
 
     def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
@@ -58,21 +60,21 @@ class Stream(abc.ABC):
         self._waiters: list[asyncio.Future[None]] = []
         self._end: KittiwakeError | Literal["closed"] | None = None
         self._handed: list[Notification] = []
-        """In a durable session: what the application got last, acknowledged when it asks for more."""
+        """The durable notifications returned last, which are acknowledged when the application requests more."""
 
     @property
     def dropped(self) -> Mapping[str, int]:
-        """Notifications that were dropped because they were not read in time, by reason. A live view.
+        """A live view of the number of notifications dropped because this stream was read too slowly, by reason.
 
-        Reasons: "drop_oldest" and "drop_newest" as the policies are called; "latest_per_key" where a newer one with
-        the same value took its place. What latest_per_key loses because the queue is full is under "drop_oldest".
-        "unread" is of a stream with "block" that nobody reads.
+        "drop_oldest" and "drop_newest" count drops from a full queue. "latest_per_key" counts notifications replaced by
+        a newer one; that policy's drops from a full queue count as "drop_oldest". "unread" counts drops from a "block"
+        stream that is never read.
         """
         return MappingProxyType(self._inbox.dropped)
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended; something may still be queued."""
+        """Whether the stream has ended. It may still have queued notifications."""
         return self._end is not None
 
     def __aiter__(self) -> Self:
@@ -88,7 +90,7 @@ class Stream(abc.ABC):
         if notification.position:
             self._hand((notification,))
             return notification
-        # Delivery.took, inlined: a fifth of the whole path.
+        # Delivery.took is inlined here, because the call would cost a fifth of the whole path.
         notification._holders -= 1
         if notification._holders == 0:
             delivery = self._delivery
@@ -98,9 +100,10 @@ class Stream(abc.ABC):
         return notification
 
     async def take(self, limit: int = 1024) -> list[Notification]:
-        """Return what is queued, at most `limit`; wait until there is something.
+        """Wait for at least one notification, and return up to `limit` queued ones.
 
-        Returns: an empty list at the end of the stream, where the iterator raises StopAsyncIteration.
+        Returns:
+            The notifications, or an empty list at the end of the stream.
         """
         if limit < 1:
             raise ValueError(f"limit is {limit}, at least 1 is needed")
@@ -109,7 +112,7 @@ class Stream(abc.ABC):
         return taken
 
     async def _take_out(self, limit: int) -> list[Notification]:
-        """Remove notifications from the queue as `take` does. Those of a durable session still need `_hand`."""
+        """Like `take`, but the caller must pass durable notifications to `_hand` when the application gets them."""
         if self._handed:
             self._came_back()
         queue = self._queue
@@ -128,7 +131,7 @@ class Stream(abc.ABC):
         return taken
 
     def _hand(self, notifications: Iterable[Notification]) -> None:
-        """Record that the application gets these notifications of a durable session."""
+        """Record that the application has received these durable notifications."""
         redelivered = False
         for notification in notifications:
             positions = notification._positions
@@ -140,11 +143,11 @@ class Stream(abc.ABC):
             else:
                 self._handed.append(notification)
         if redelivered:
-            # It may be what crashed the last program, and then there is no later chance to report.
+            # Report now: a redelivered notification may crash the program again, and must count towards max_deliver.
             self._channel.report_consumed()
 
     def _came_back(self) -> None:
-        """Acknowledge what the application got before, as it asks for more."""
+        """Acknowledge the previously returned durable notifications, because the application has requested more."""
         handed, self._handed = self._handed, []
         delivery = self._delivery
         for notification in handed:
@@ -154,7 +157,7 @@ class Stream(abc.ABC):
 
     @abc.abstractmethod
     async def close(self) -> None:
-        """End the stream and throw away what is queued. Closing again does nothing."""
+        """Close the stream and discard its queued notifications. Calling this again does nothing."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -163,7 +166,7 @@ class Stream(abc.ABC):
         await self.close()
 
     async def _arrival(self) -> None:
-        """Wait until the queue may have something; raise at the end of the stream."""
+        """Wait until notifications may have arrived. Raise if the stream has ended."""
         if self._end is not None:
             if isinstance(self._end, KittiwakeError):
                 raise copy_error(self._end)
@@ -180,7 +183,7 @@ class Stream(abc.ABC):
                 self._waiters.remove(waiter)
 
     def _rest(self) -> list[Notification]:
-        """Take what is queued in a stream that has ended; raise what ended it when that is nothing."""
+        """Drain the queue of an ended stream. If it is empty, raise the error that ended the stream, if any."""
         assert self._end is not None, "the stream goes on"
         rest = list(self._queue)
         self._queue.clear()
@@ -218,19 +221,19 @@ class _Subscribed(Stream):
         self._numbers: tuple[int, ...] = ()
         self._filters: list[str] = []
         self._unanswered = 0
-        """Close requests on their way."""
+        """The number of pending unsubscribe requests."""
         self._gone: asyncio.Future[None] | None = None
-        """Done when the broker has closed everything; None until `close`."""
+        """Resolved when the broker has closed all the subscriptions; None before `close`."""
 
     @property
     def policy(self) -> Policy:
-        """What the broker does when this stream is not read in time."""
+        """The slow-consumer policy of this stream."""
         return self._policy
 
     async def close(self) -> None:
-        """End the stream; returns when nothing of it arrives any more. What is queued is thrown away.
+        """Unsubscribe, discard the queued notifications, and wait for the broker's confirmation.
 
-        Cancelling this does not take it back: the subscription is closed all the same.
+        Cancelling the call does not undo the unsubscribe.
         """
         if self._gone is None:
             self._let_go()
@@ -238,7 +241,7 @@ class _Subscribed(Stream):
         await asyncio.shield(self._gone)
 
     def _let_go(self) -> None:
-        """Close everything at the broker, without waiting for it."""
+        """End the stream and send the unsubscribe requests, without waiting for replies."""
         if self._gone is not None:
             return
         self._gone = asyncio.get_running_loop().create_future()
@@ -256,7 +259,7 @@ class _Subscribed(Stream):
             self._channel.flush_soon()
 
     def _lose(self, error: KittiwakeError) -> None:
-        """End the stream with this error once its queue is empty, and close what is left of it at the broker."""
+        """End the stream with this error after its queued notifications, and close its remaining subscriptions."""
         self._finish(error)
         self._delivery.detach(self._inbox)
         requests = self._channel.protocol.requests
@@ -272,26 +275,32 @@ class _Subscribed(Stream):
 
 
 class Subscription(_Subscribed):
-    """A standing request and the stream of what matches it."""
+    """One subscription, and the stream of its notifications. `Client.subscribe` creates it."""
 
     @property
     def id(self) -> int:
-        """The client's own number of the subscription; kept over reconnects and updates."""
+        """The subscription's id within this client, which stays the same across reconnects and updates."""
         return self._numbers[0]
 
     @property
     def filter(self) -> str:
-        """The filter in force, as text, as the broker last confirmed it."""
+        """The text of the filter that the broker last confirmed."""
         return self._filters[0]
 
     async def update(self, filter: FilterLike) -> None:
-        """Replace the filter in one step: no publication is lost or doubled across the change.
+        """Atomically replace the filter, without losing or duplicating any publication.
 
-        A rule stays, with its state, unless the filter is a text with another one behind `then`.
+        Everything published after this returns is matched with the new filter. If the call is cancelled, the update may
+        still take effect; `filter` shows the result.
 
-        Returns when every publication after this is matched with the new filter. Cancelling this leaves open
-        whether the update happens; `filter` says it once the broker has answered.
-        Raises: FilterError or RefusedError when it was refused, and the old filter stays; ConnectionLostError.
+        Args:
+            filter: The new filter. An existing rule and its state are kept, unless this is text with a different rule
+                after `then`.
+
+        Raises:
+            FilterError: The filter is invalid. The old one stays in effect.
+            RefusedError: The subscription is closed, or the broker refused the update.
+            ConnectionLostError: The client has ended.
         """
         text = filter_text(filter)
         rule = split_rule(self.filter)[1]
@@ -311,12 +320,13 @@ class Subscription(_Subscribed):
         await self._channel.call(requests.update(self.id, text, settled))
 
     async def caught_up(self) -> list[Notification]:
-        """Wait until everything that `initial="valid"` brings has come, and take it from the stream.
+        """Wait for all retained publications that `initial="valid"` delivers, and return those not yet read.
 
-        Returns: these notifications, as far as nobody else has read them; the stream goes on with the live ones.
-                 Cancelling this leaves them in the stream.
-        Raises:  RefusedError in a durable session or with a rule, where the broker does not mark their end, and for a
-                 subscription that is closed; ConnectionLostError.
+        The stream then continues with live notifications. Cancelling the call leaves all notifications in the stream.
+
+        Raises:
+            RefusedError: The subscription is closed, has a rule, or belongs to a durable session.
+            ConnectionLostError: The client has ended.
         """
         if self._delivery.positions is not None or split_rule(self.filter)[1]:
             raise RefusedError("caught_up is not for durable sessions or subscriptions with a rule", code="unknown")
@@ -324,7 +334,7 @@ class Subscription(_Subscribed):
         live: list[Notification] = []
         try:
             while True:
-                # Live ones are taken too: after a reconnect they lie before valid ones, which need their credit.
+                # Take live notifications too: after a reconnect they can hold the credit that retained ones need.
                 while self._queue and (self._queue[0].initial or self._delivery.awaits_valid(self.id)):
                     notification = await anext(self)
                     (valid if notification.initial and not live else live).append(notification)
@@ -336,15 +346,17 @@ class Subscription(_Subscribed):
             raise RefusedError(f"subscription {self.id} is closed", code="closed") from None
         finally:
             if self._gone is None:
-                # As copies that hold no credit, since theirs was released when they were taken.
+                # Put back copies that hold no credit, because taking the originals released it.
                 self._queue.extendleft(replace(one, _holders=0) for one in reversed([*valid, *live]))
 
     async def current(self) -> None:
-        """Have the rule tell anew what holds now: the conditions that have begun, who is silent, the first ones.
+        """Ask the subscription's rule to re-emit its current state: active conditions, silent keys or the top list.
 
-        It comes through this stream, as notifications with `initial`; it is on its way when this returns.
-        Raises: RefusedError for a subscription without a rule, for one that is closed, and while the connection point's
-                queue for this client is full; ConnectionLostError.
+        The results arrive on this stream, as notifications with `initial` set.
+
+        Raises:
+            RefusedError: The subscription has no rule or is closed, or the client's queue at the broker is full.
+            ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
         requests = self._channel.protocol.requests
@@ -353,7 +365,7 @@ class Subscription(_Subscribed):
         await self._channel.call(requests.tell_again(self.id))
 
     async def fit(self) -> Fit:
-        """Return whether readings such as were published lately can match, and if not, why; see `Client.fit`."""
+        """Check the filter against the attributes of recent publications; see `Client.fit`."""
         return await check_fit(self._channel, self.id)
 
     def __repr__(self) -> str:
@@ -361,16 +373,16 @@ class Subscription(_Subscribed):
 
 
 class SubscriptionGroup(_Subscribed):
-    """Many subscriptions with one stream: a publication arrives once, listing the ids of those that match."""
+    """Several subscriptions with one stream. A publication arrives once, with the ids of all that it matches."""
 
     @property
     def ids(self) -> tuple[int, ...]:
-        """The client's own numbers of the subscriptions, in the order of the filters given."""
+        """The subscription ids, in the order of the filters."""
         return self._numbers
 
     @property
     def filters(self) -> tuple[str, ...]:
-        """The filters as text, in the order given."""
+        """The filters as text, in the order in which they were given."""
         return tuple(self._filters)
 
     def __repr__(self) -> str:
@@ -378,12 +390,12 @@ class SubscriptionGroup(_Subscribed):
 
 
 class Notifications(Stream):
-    """The stream of everything that this client receives, while it is open in place of the subscriptions' own."""
+    """The stream of all of a client's notifications, which replaces the subscriptions' own streams while it is open."""
 
     async def close(self) -> None:
-        """End the stream; what comes afterwards goes to the subscriptions' own streams again.
+        """Close this stream, so that later notifications go to the subscriptions' own streams again.
 
-        Of a durable session, what is queued comes again with the next connection; else it is thrown away.
+        Queued notifications are discarded. In a durable session, they are redelivered on the next connection.
         """
         self._finish("closed")
         self._came_back()

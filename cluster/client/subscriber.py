@@ -1,6 +1,6 @@
-"""What a client offers to subscribers, and what it does with the notifications that come.
+"""The subscribing methods of `Client`, and the dispatch of notifications to streams.
 
-Cancelling any call is safe: a subscription that nobody holds is closed at the broker again.
+All of them can be cancelled safely: a subscription whose opening is cancelled is closed at the broker.
 """
 
 from __future__ import annotations
@@ -26,17 +26,16 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
 
 HELD_S = 5.0
-"""So long after a program has opened its last subscription, the ones that an earlier program has left are closed (with
-held="close"), or the log says that nobody reads them."""
+"""The delay before an earlier program's unresumed durable subscriptions are closed (`held="close"`) or logged."""
 REPORT_S = 0.1
-"""What an application has read is reported at least this often, however little it is: so the broker can tell a slow
-reader from one that has stopped."""
+"""Maximum interval between consumption reports, which let the broker distinguish a slow reader from a stalled one."""
 
 
 class SubscribingClient:
-    """Opens subscriptions, hands their notifications to their streams, and reports what was read.
+    """The part of `Client` that opens subscriptions, wakes their streams and reports consumption.
 
-    closes_held: what an earlier program has left of a durable session, and this one does not open, is closed.
+    Args:
+        closes_held: Whether to close an earlier program's durable subscriptions that this one does not resume.
     """
 
     def __init__(self, channel: Channel, notices: Notices, *, closes_held: bool) -> None:
@@ -52,40 +51,52 @@ class SubscribingClient:
     async def subscribe(
         self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
     ) -> Subscription:
-        """Open a subscription; everything published after this returns is matched.
+        """Open a subscription that matches everything published after this returns.
 
-        filter: text, JSON form, or Python expression; without one, every reading. In text, `$name` stands for a
-                value of the client's context: see `set_context`.
-        initial: "valid" to be given first what was published with `valid_for` and is valid now, each publication once,
-                each publisher's in its order; then what comes live. `Notification.initial` tells the one from the
-                other. After a lost connection it is given what is valid then, without what it has had.
-        policy: what the broker does when this client does not keep up. It holds a queue for each client, of
-                `flow.queue_messages` and `flow.queue_bytes`, for what has no place in the receive window.
-                "block"                      slows the publishers down
-                "drop_oldest"                when the queue is full, gives up what has waited longest
-                "drop_newest"                when the queue is full, gives up what comes
-                "latest_per_key(attribute)"  keeps only the newest that waits for each value of the attribute, and if
-                                             the queue is full all the same, gives up what has waited longest
-                "disconnect"                 when the queue is full, ends the connection; the client reconnects and
-                                             has missed what came in between: see `disconnections`
-                What is given up is counted in `dropped`. Where several subscriptions match, the strictest policy
-                decides; they are, ascending, latest_per_key, drop_oldest, drop_newest, block, disconnect.
-        rule:   what is told, in place of each reading that matches; `docs/reference/rules.md` has examples. One of
-                when=      a condition begins or ends, for each station: until, lasting, ended_for, silent, per
-                silent=    nothing has come for so long, or something comes again: expect, per
-                top=       it is among the first ones of a time: by, within, distinct, per
-                at_most=   the first ones of each period: within, per
-                every=     once in each period what came: latest, urgent
-                only=      what differs from what was told before, for instance: per
-                show=      means, sums, counts: within, every, per
-                With shared=True all subscribers of this filter and rule share one state, and get its present results
-                first; see `docs/reference/conditions.md`.
-                In a durable session a rule's state outlives connections, programs and crashes. In any other a lost
-                connection ends it: then comes a notification whose `what` is "restarted".
-        Of a durable session, a subscription in `held` with this filter and policy is taken up in place of a new one; it
-        knows "block" and "drop_oldest" only.
-        Raises: FilterError, PolicyError, RefusedError, ConnectionLostError. Cancelled, it leaves no subscription
-                behind.
+        In a durable session, a subscription in `held` with the same filter and policy is resumed instead. Cancelling
+        the call leaves no subscription behind.
+
+        Args:
+            filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
+                text, `$name` refers to a value set by `set_context`.
+            policy: What the broker does when this client is too slow and its queue (`flow.queue_messages`,
+                `flow.queue_bytes`) fills up:
+
+                "block"                      slow down the publishers
+                "drop_oldest"                drop the oldest queued notification
+                "drop_newest"                drop the arriving notification
+                "latest_per_key(attribute)"  queue only the newest per value of the attribute, then drop the oldest
+                "disconnect"                 close the connection; the client reconnects and misses the gap
+
+                Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the strictest
+                    policy applies, in the ascending order latest_per_key, drop_oldest, drop_newest, block, disconnect.
+                    Durable sessions support only "block" and "drop_oldest".
+            initial: "valid" first delivers the matching retained publications (see `valid_for` in `publish`), in each
+                publisher's order and with `Notification.initial` set. After a reconnect, those that the subscription
+                has not yet received are delivered.
+            **rule: A stateful rule, whose results are delivered instead of the matching readings
+                (docs/reference/rules.md). Give one of these keywords, with the options in parentheses:
+
+                when=     a condition begins or ends (until, lasting, ended_for, silent, per)
+                silent=   readings stop or resume (expect, per)
+                top=      a reading ranks among the first in a period (by, within, distinct, per)
+                at_most=  the first readings of each period (within, per)
+                every=    the collected readings, once per period (latest, urgent)
+                only=     selected readings, such as those that changed (per)
+                show=     means, sums and counts (within, every, per)
+
+                With `shared=True`, all subscribers to the same filter and rule share one state and first receive its
+                    current results. In a durable session, the rule's state survives disconnects and crashes. Otherwise
+                    a lost connection resets it, and a notification whose `what` is "restarted" follows.
+
+        Returns:
+            The subscription, which is an asynchronous iterator over its notifications.
+
+        Raises:
+            FilterError: The filter or the rule is invalid.
+            PolicyError: The policy is invalid.
+            RefusedError: The broker refused the subscription, for example at a limit.
+            ConnectionLostError: The client has ended.
         """
         text = filter_text(filter, rule)
         subscription = Subscription(self._channel, self._streams, policy)
@@ -94,19 +105,25 @@ class SubscribingClient:
 
     @property
     def context(self) -> Mapping[str, Value]:
-        """The values of `$names` that are in force; in a durable session also those that an earlier program has set."""
+        """The current values of `$names`, including those that an earlier program set in the durable session."""
         return MappingProxyType(self._protocol.requests.context)
 
     async def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
-        """Set values of `$names` for all of this client's subscriptions in one step: `set_context(lat=40.4, limit=50)`.
+        """Atomically set values of `$names` for all of this client's subscriptions: `set_context(lat=40.4, limit=50)`.
 
-        Names that are left out keep their values; None removes one. A comparison with a name that has no value is
-        unknown, so it does not match. Everything published after this returns is judged by the new values. A
-        subscription with initial="valid" is also given the valid publications that match only with the new values.
-        Cancelling this leaves open whether the change happens; `context` says it once the broker has answered.
+        Everything published after this returns is matched with the new values. A subscription with `initial="valid"`
+        also receives the retained publications that now match. A comparison with an unset name never matches. If the
+        call is cancelled, the change may still take effect; `context` shows the result.
 
-        Raises: FilterError, and nothing changes, for a bad name, a context over 2 kB, or a value that does not fit an
-                open filter, such as a latitude of 91; RefusedError where the cluster is too old; ConnectionLostError.
+        Args:
+            values: Values by name. None removes a name, and omitted names keep their values.
+            **named: More values, as keywords.
+
+        Raises:
+            FilterError: A name is invalid, the context exceeds 2 kB, or a value does not fit an open filter (such as a
+                latitude of 91). Nothing has changed.
+            RefusedError: The cluster is too old to support contexts.
+            ConnectionLostError: The client has ended.
         """
         from cluster.language.context import changed_context
 
@@ -118,9 +135,11 @@ class SubscribingClient:
         await self._channel.call(self._protocol.requests.set_context({name: checked.get(name) for name in given}))
 
     async def take_up(self, id: int) -> Subscription:
-        """Return the subscription of a durable session that an earlier program has opened; see `held`.
+        """Resume the durable subscription with this id from `held`, and return it.
 
-        Raises: RefusedError where none of this id is held; ConnectionLostError.
+        Raises:
+            RefusedError: `held` has no such subscription.
+            ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
         held = self._protocol.left_behind.get(id)
@@ -136,17 +155,26 @@ class SubscribingClient:
         return subscription
 
     async def fit(self, id: int) -> Fit:
-        """Return whether a subscription can match readings such as were published lately, by their attributes' names
-        and types: a misspelt name or a number that is sent as text would keep it silent for ever.
+        """Check a subscription against the attribute names and types of recent publications.
 
-        Shape:  `possible`, and `misfits`, what of the filter can't hold; `str` of it says it in a line for each.
-        Raises: RefusedError for a subscription that is not open, or where the broker can't say; ConnectionLostError.
+        This finds mistakes that would keep a subscription silent, such as a misspelt name or a number sent as text.
+
+        Returns:
+            A `Fit` with `possible` and `misfits`, the predicates that cannot be true. `str()` of it has a line for
+                each.
+
+        Raises:
+            RefusedError: The subscription is not open, or the broker does not support the check.
+            ConnectionLostError: The client has ended.
         """
         return await check_fit(self._channel, id)
 
     async def close_held(self) -> None:
-        """Close what earlier programs have left and this one has not opened: from here on there are only its own
-        subscriptions. Call it after opening these. Returns and raises as `Subscription.close`."""
+        """Close all subscriptions in `held`. Call this after opening the subscriptions that the program still needs.
+
+        Raises:
+            ConnectionLostError: The client has ended.
+        """
         self._channel.check_open()
         if self._protocol.left_behind:
             await self._close_held().close()
@@ -154,10 +182,15 @@ class SubscribingClient:
     async def subscribe_many(
         self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none"
     ) -> SubscriptionGroup:
-        """Open many subscriptions with one stream, all or none; the requests are pipelined.
+        """Open several subscriptions that share one stream. The requests are pipelined, and all succeed or none does.
 
-        initial: as in `subscribe`, for each of them: what several match is given for each.
-        Raises: as `subscribe`; the refusal of the first filter that was refused, whose place the reason tells.
+        Args:
+            filters: The filters, each as in `subscribe`.
+            policy: As in `subscribe`.
+            initial: As in `subscribe`. A retained publication is delivered once for each subscription that it matches.
+
+        Raises:
+            KittiwakeError: As in `subscribe`, for the first refused filter. The message includes its index.
         """
         texts = [filter_text(filter) for filter in filters]
         group = SubscriptionGroup(self._channel, self._streams, policy)
@@ -165,11 +198,14 @@ class SubscribingClient:
         return group
 
     def notifications(self) -> Notifications:
-        """Open the stream of everything that this client receives.
+        """Open a single stream of all notifications that this client receives.
 
-        While it is open, notifications go to it and not to the subscriptions' own streams. In a durable session it
-        begins with everything that is unread, including the backlog of the subscriptions in `held`.
-        Raises: RuntimeError when one is open already; ConnectionLostError.
+        While it is open, the subscriptions' own streams receive nothing. In a durable session, it starts with all
+        unread notifications, including those of the subscriptions in `held`.
+
+        Raises:
+            RuntimeError: Such a stream is already open.
+            ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
         if self._protocol.delivery.wide is not None:
@@ -207,7 +243,8 @@ class SubscribingClient:
         taken_up: list[int] = []
         try:
             for text in filters:
-                # A rule has what is valid in its state already; a new subscription would lose that state.
+                # Resume a rule even with initial="valid": reopening it would lose state that includes those
+                # publications.
                 takes_up = left_behind and (not valid or (split_rule(text)[1] and not has_shared_rule(text)))
                 known = left_behind.pop((text, policy), None) if takes_up else None
                 if known is not None:
@@ -215,7 +252,7 @@ class SubscribingClient:
                     taken_up.append(known)
                     numbers.append(known)
                     continue
-                wants_valid = valid or has_shared_rule(text)  # the valid results of a shared rule are its present state
+                wants_valid = valid or has_shared_rule(text)  # a shared rule's retained results are its state
                 request = protocol.requests.open(text, policy, settled, valid=wants_valid)
                 protocol.delivery.open(request.number, stream._inbox, valid=wants_valid)
                 if has_names(text):
@@ -242,7 +279,7 @@ class SubscribingClient:
             stream._let_go()
             raise
 
-    # From the broker ---------------------------------------------------------------------------------------------
+    # Callbacks of the connection
 
     def _opened(self, welcome: Welcome) -> None:
         self._notices.opened(welcome.resumed, has_streams=bool(self._streams))
@@ -259,25 +296,25 @@ class SubscribingClient:
         self._report_later()
 
     def _answered(self, request: Request) -> None:
-        """Take the broker's answer to a request."""
+        """Complete a request after the broker's reply."""
         if request.settled is not None:
             request.settled(request)
         if request.kind == "set aside" and request.error is not None:
-            self._arrived(self._protocol.delivery.inboxes)  # with what they had given back
+            self._arrived(self._protocol.delivery.inboxes)  # wake readers of the restored notifications
         if request.kind == "restore" and request.error is not None:
             self._not_restored(request.number, request.error)
 
     def _not_restored(self, number: int, error: KittiwakeError) -> None:
-        """End the stream of a subscription that the broker would not take up again."""
+        """End the stream of a subscription that the broker refused to restore or has ended."""
         inbox = self._protocol.delivery.inbox_of(number)
         stream = self._streams.pop(inbox, None) if inbox is not None else None
         if isinstance(stream, Subscription | SubscriptionGroup):
             stream._lose(error)
 
-    # Streams that nobody reads -----------------------------------------------------------------------------------
+    # Unread streams
 
     def _look_at_held(self) -> None:
-        """Check in HELD_S seconds whether this program has opened what an earlier one has left."""
+        """Schedule a check in HELD_S seconds for an earlier program's subscriptions that are still not resumed."""
         if self._held_handle is not None:
             self._held_handle.cancel()
         self._held_handle = asyncio.get_running_loop().call_later(HELD_S, self._held_unread)
@@ -292,7 +329,7 @@ class SubscribingClient:
                 self._notices.held()
 
     def _close_held(self) -> SubscriptionGroup:
-        """Close what was left behind, without waiting for it."""
+        """Start closing the subscriptions in `held`, without waiting for the broker."""
         numbers = tuple(self._protocol.left_behind)
         group = SubscriptionGroup(self._channel, self._streams, "block")
         group._numbers = numbers
@@ -302,7 +339,7 @@ class SubscribingClient:
         return group
 
     def _look_about(self) -> None:
-        """Find the streams that nobody reads, have them set aside, and log each."""
+        """Find unread streams, set them aside, and log a warning for each."""
         delivery, welcome = self._protocol.delivery, self._protocol.welcome
         if welcome is not None:
             delivery.weigh(welcome.flight_bytes)
@@ -312,7 +349,7 @@ class SubscribingClient:
                 self._notices.unread(inbox)
 
     def _end_streams(self, error: ConnectionLostError) -> None:
-        """Let every stream end after what it has queued, as the client is at its end."""
+        """Stop the timers, and let each stream end after its queued notifications."""
         for handle in (self._report_handle, self._held_handle):
             if handle is not None:
                 handle.cancel()
@@ -321,10 +358,12 @@ class SubscribingClient:
         for stream in streams:
             stream._finish("closed" if error.code == "closed" else error)
 
-    # What was read -----------------------------------------------------------------------------------------------
+    # Consumption reports
 
     def _report_later(self) -> None:
-        """Have what was read reported in REPORT_S seconds, and again while there is something to read."""
+        """Schedule a consumption report in REPORT_S seconds. It repeats while notifications are unread or
+        unreported.
+        """
         if self._report_handle is None and self._channel.failure is None:
             self._report_handle = asyncio.get_running_loop().call_later(REPORT_S, self._report)
 
@@ -337,7 +376,7 @@ class SubscribingClient:
 
 
 def _at_place(error: KittiwakeError, place: int) -> KittiwakeError:
-    """Return the error for one filter of many, with its place among them in the text."""
+    """Copy the error for one filter of a group, adding the filter's index to the message."""
     fresh = copy_error(error)
     fresh.args = (f"filter {place} of the group: {error}",)
     return fresh

@@ -1,7 +1,6 @@
-"""TLS of a client: whom it trusts, and the certificate that it shows itself.
+"""The client's TLS settings: trusted CAs and an optional client certificate.
 
-The other side's certificate is verified always; there is no switch to turn that off. Whose certificate it has to be, is
-said for each address by who connects (`address.py`).
+The server's certificate is always verified. `address.py` chooses the name that it must be valid for.
 """
 
 from __future__ import annotations
@@ -14,25 +13,28 @@ from cluster.errors import ConfigError
 
 FilePath = str | os.PathLike[str]
 ALPN = "kittiwake"
-"""So a browser that was led from another port of the same host to this one gets no connection."""
+"""The ALPN protocol name, which stops browsers from being tricked into connecting to this port."""
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
 _NOT_STRICT = range(78, 94)
-"""Numbers of OpenSSL's reasons (X509_V_ERR_...) to refuse a certificate."""
+"""The three constants above hold OpenSSL verification error codes (X509_V_ERR_...)."""
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
-"""By files and their times. Clients with the same files share one: the system's authorities take 31 ms and 830 kB."""
+"""TLS contexts shared by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
 
 
 class TlsError(OSError):
-    """The other side speaks no TLS, or its certificate is refused; another attempt would hardly do better."""
+    """The peer does not speak TLS, or its certificate was rejected. Retrying is unlikely to help."""
 
 
 class Tls:
-    """Files with which a client speaks TLS. They are read again when they have changed, as certificates are renewed.
+    """A client's TLS files, which are reloaded when they change.
 
-    ca:          certificates of the authorities to trust, PEM; None for those that the system trusts.
-    certificate: (certificate, key) to show, PEM files; None to show none.
-    Raises: ConfigError for a file that can't be used.
+    Args:
+        ca: A PEM file with the CA certificates to trust. None uses the system's trust store.
+        certificate: The client's (certificate, key) PEM files, if it has any.
+
+    Raises:
+        ConfigError: A file is unreadable or invalid.
     """
 
     def __init__(self, ca: FilePath | None = None, certificate: tuple[FilePath, FilePath] | None = None) -> None:
@@ -44,7 +46,7 @@ class Tls:
         self._context = self.context()
 
     def context(self) -> ssl.SSLContext:
-        """Return what asyncio needs for the next connection. Raises ConfigError, as the constructor."""
+        """Return the SSL context for the next connection. Raises ConfigError if a file is unreadable or invalid."""
         key = self._ca, self._certificate, self._stamps()
         self._context = _contexts.get(key) or self._made()
         _contexts[key] = self._context
@@ -65,7 +67,7 @@ class Tls:
         if self._certificate is not None:
             certificate, key = self._certificate
             try:
-                # OpenSSL would ask for the password of an encrypted key at the terminal.
+                # Pass an empty password, or OpenSSL would prompt on the terminal for an encrypted key.
                 context.load_cert_chain(certificate, key, password=lambda: "")
             except (ssl.SSLError, OSError) as error:
                 reason = "no certificate and its key in PEM form, not encrypted"
@@ -74,7 +76,7 @@ class Tls:
 
 
 def refused(error: ssl.SSLError, address: str) -> TlsError:
-    """Return the error for a handshake that has failed here. address: host:port."""
+    """Convert a failed TLS handshake with `address` (host:port) to an error that suggests a remedy."""
     if not isinstance(error, ssl.SSLCertVerificationError):
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
             return TlsError(f"{address} does not speak TLS; the address of such a port begins with kittiwake://")
@@ -93,7 +95,7 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
 
 
 def _why(error: Exception) -> str:
-    """Return the reason behind a colon, "" if OpenSSL has none that says more."""
+    """Return ": " and the error's reason, or "" if OpenSSL gives none."""
     reason = error.reason.replace("_", " ").lower() if isinstance(error, ssl.SSLError) and error.reason else ""
     if not isinstance(error, ssl.SSLError):
         reason = str(error)

@@ -1,23 +1,19 @@
-"""Finds streams that nobody reads, so that they neither starve the others nor stop publishers.
+"""Detect unread streams, so that they neither starve the client's other streams nor block publishers.
 
-All streams of a client share one credit: what lies unread in one of them, the others cannot use. A forgotten stream, or
-a subscription that an earlier program has left, would take all of it in the end. So `Unread` looks at the streams from
-time to time. When half of the credit lies unread, it chooses streams that have stood still, the fullest first, and has
-them *set aside*:
+All streams of a client share one receive window, which a forgotten stream would eventually fill. `Unread` inspects the
+streams periodically. When unread notifications use half the window, it sets idle streams aside, fullest first:
 
-    a durable session   the cluster keeps what they match on its disk, within the session's quota, as for a client that
-                        is away, and what lies here unread goes back there. When the stream is read it all comes again.
-                        A subscription with initial="valid" is first given all that is valid.
-    any other           what lies in the stream, and what comes for it, uses no credit any more. It stays here, up to
-                        KEPT_WINDOWS times the window; beyond that the subscription's policy decides (`shed`).
+    durable session   The broker keeps the stream's notifications on disk, within the session's quota, and the client
+                      returns those it has buffered. All are redelivered once the stream is read. A subscription with
+                      initial="valid" first receives all its retained publications.
+    other sessions    The stream's notifications stop using the window. The client buffers up to KEPT_WINDOWS windows
+                      of them, and then applies the subscription's policy (`Inbox.shed`).
 
-A slow reader is not a missing one. So a durable session's stream gets more time (LONG_LOOKS) if it has been read, or
-while no other one is read. In any other session a stream that is the only one is never set aside: its policy decides
-alone.
+To tolerate slow readers, a durable stream gets more time (LONG_LOOKS) if it has ever been read, or if no other stream
+is being read. In other sessions, a client's only stream is never set aside.
 
-A stream with policy `block` that nobody reads cannot block for ever. Once it is full here, it holds publishers up until
-it has stood still for FORGOTTEN_LOOKS, or LONG_LOOKS. From then on its oldest notifications are dropped, counted as
-"unread", until somebody reads.
+A full, unread stream with the policy `block` blocks publishers for at most FORGOTTEN_LOOKS or LONG_LOOKS inspections.
+After that, its oldest notifications are dropped and counted as "unread" until it is read again.
 """
 
 from __future__ import annotations
@@ -29,25 +25,26 @@ from cluster.client.inbox import Inbox
 from cluster.language.queue_policy import DISCONNECT
 
 LOOK_S = 0.1
-"""Time between two looks, about."""
+"""The approximate interval between inspections of the streams."""
 QUIET_LOOKS = 5
-"""A stream that has stood still for so many looks counts as one that nobody reads."""
+"""A stream that makes no progress for this many inspections counts as unread."""
 LONG_LOOKS = 100
-"""The same for a stream that has been read, or while no other one is read."""
+"""Replaces QUIET_LOOKS for a stream that has been read before, or while no other stream is being read."""
 FORGOTTEN_LOOKS = 30
-"""For so many looks a full stream that was never read may hold publishers up, while others are read."""
+"""For how many inspections a full, never-read stream may block publishers while other streams are being read."""
 
 
 class Unread:
-    """Looks after the streams of one client."""
+    """Detects one client's unread streams."""
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
 
     def look(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Return the streams to set aside now. In a session that is not durable this has set them aside already.
+        """Inspect the streams and return those to set aside. In a non-durable session, also set them aside.
 
-        waiting: the streams that somebody waits for.
+        Args:
+            waiting: The inboxes on which a reader is currently waiting.
         """
         delivery = self._delivery
         crowded = delivery.crowded
@@ -73,12 +70,12 @@ class Unread:
         inbox.was_read = inbox.was_read or inbox.head is not None
         inbox.head, inbox.idle, inbox.overflows = head, 0, False
 
-    # A durable session -------------------------------------------------------------------------------------------
+    # Durable sessions
 
     def _of_session(self, inboxes: Collection[Inbox], waiting: Collection[Inbox]) -> list[Inbox]:
-        """Return the stream of a durable session to set aside: one at a time.
+        """Return at most one durable stream to set aside.
 
-        With each one the broker is told which of the same notifications the other streams have had.
+        Each needs its own SetAside request, which lists the shared notifications that other streams have received.
         """
         for inbox in sorted(inboxes, key=lambda one: -len(one.queue)):
             others = any(one is not inbox and (one.was_read or one in waiting) for one in inboxes)
@@ -87,7 +84,7 @@ class Unread:
                 return [inbox]
         return []
 
-    # Any other ---------------------------------------------------------------------------------------------------
+    # Other sessions
 
     def _set_aside(self, inboxes: Collection[Inbox]) -> list[Inbox]:
         chosen = []
@@ -100,7 +97,7 @@ class Unread:
         return chosen
 
     def _holds(self, inbox: Inbox) -> bool:
-        """Return whether the stream is full, and its policy wants publishers to wait for it."""
+        """Return whether the stream's buffer is full and its policy requires backpressure."""
         if len(inbox.queue) < self._delivery.buffer_limit or inbox.lossy:
             return False
         if inbox.policy == DISCONNECT:
@@ -109,7 +106,7 @@ class Unread:
         return not inbox.overflows
 
     def _look_after(self, inbox: Inbox) -> None:
-        """Undo setting a stream aside if it is read again, or so full that publishers are to wait for it."""
+        """Return a set-aside stream to the shared window if it is being read again or must apply backpressure."""
         emptied = inbox.idle == 0 and len(inbox.queue) <= self._delivery.full_window // 4
         if emptied or self._holds(inbox):
             self._delivery.share_again(inbox)

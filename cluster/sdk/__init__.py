@@ -1,4 +1,4 @@
-"""Kittiwake for Python programs: publish readings, and subscribe to those that match a filter.
+"""The Kittiwake SDK: publish readings, and subscribe to those that match a filter.
 
     from kittiwake import F, connect
 
@@ -6,7 +6,7 @@
         async for notification in await client.subscribe(F.no2 > 40):
             print(notification.attributes)
 
-Installed as the module `kittiwake`; the source is the folder `cluster/sdk/`.
+Programs without an event loop use `connect_sync`. This package, `cluster/sdk/`, is installed as `kittiwake`.
 """
 
 from __future__ import annotations
