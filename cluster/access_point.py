@@ -106,7 +106,7 @@ class AccessPoint:
         self._parked_publications: list[tuple[Peer, Publications]] = []
         self._leaving = False
         self._since = 0  # the epoch of the last Recover, or of the first view
-        self._void: set[int] = set()  # connection points that have not sent Renew since the last Recover
+        self._awaiting_renew: set[int] = set()  # connection points that have not sent Renew since the last Recover
         self._linked: set[int] = set()  # connection points whose lane is connected
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -137,11 +137,11 @@ class AccessPoint:
 
     def _received(self, peer: Peer, message: Message) -> None:
         if isinstance(message, Publications):  # fast path: a match statement takes five times as long
-            if peer.slot not in self._void:
+            if peer.slot not in self._awaiting_renew:
                 self._publications(peer, message)
             return
         match message:
-            case ChangeSubscriptions() | Switch() if peer.slot in self._void:
+            case ChangeSubscriptions() | Switch() if peer.slot in self._awaiting_renew:
                 pass
             case ChangeSubscriptions(changes):
                 if self._park and self._marked:
@@ -175,7 +175,7 @@ class AccessPoint:
                 self._recover(view_of(message))
             case Renew(epoch):
                 if epoch == self._since:  # not the current epoch: the view may have changed while Renew was in flight
-                    self._void.discard(peer.slot)
+                    self._awaiting_renew.discard(peer.slot)
             case _:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
@@ -368,7 +368,7 @@ class AccessPoint:
             assert self._switched, f"{self._peer} is told that epoch {epoch} has no former one, and has not switched"
             former, self._view = self._view, self._next
             assert former is not None, "a second view before a first"
-            self._forget_next()
+            self._discard_next()
             for key in [key for key in self._exit_sequences if key[0] != epoch]:
                 del self._exit_sequences[key]
             self._answered_by(set(former.matchers) - set(self._view.matchers))
@@ -384,12 +384,12 @@ class AccessPoint:
             assert self._view is not None, "a second view before a first"
             assert not self._switched, f"{self._peer} has switched to epoch {epoch}, which is aborted"
             newcomers = set(self._next.matchers) - set(self._view.matchers)
-            self._forget_next()
+            self._discard_next()
             self._answered_by(newcomers)
             self._unpark()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
-    def _forget_next(self) -> None:
+    def _discard_next(self) -> None:
         self._send_batch()
         self._next = self._gathered_view = None
         self._marked = self._switched = False
@@ -407,7 +407,7 @@ class AccessPoint:
         self._since = view.epoch
         self._next = self._gathered_view = None
         self._marked = self._switched = self._park = self._leaving = False
-        self._void = set(view.connection_points)
+        self._awaiting_renew = set(view.connection_points)
         self._awaited = set()
         self._gathered, self._gathered_count = [], 0
         self._exit_sequences.clear()

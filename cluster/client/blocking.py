@@ -408,7 +408,7 @@ class BlockingStream(Generic[StreamT]):
     async def _report(self) -> None:
         self._report_due = False
         while self._unreported:
-            self._stream._came_back()
+            self._stream._acknowledge_previous()
             self._stream._hand((self._unreported.popleft(),))
 
     def close(self) -> None:

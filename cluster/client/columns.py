@@ -55,7 +55,7 @@ def columns_of(
 
 
 def without(
-    doubles: set[int],
+    duplicates: set[int],
     of_run: list[Run],
     sequences: tuple[int, ...],
     lengths: tuple[int, ...],
@@ -64,12 +64,12 @@ def without(
     payload: bytes,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...], bytes, bytes]:
     """Return the columns without the notifications at the indices in `duplicates`."""
-    kept = [place for place in range(len(of_run)) if place not in doubles]
+    kept = [place for place in range(len(of_run)) if place not in duplicates]
     payloads = []
     ids = []
     at = first = 0
     for place, (length, match) in enumerate(zip(lengths, matches, strict=True)):
-        if place not in doubles:
+        if place not in duplicates:
             payloads.append(payload[at : at + length])
             ids.append(numbers[first : first + 4 * match])
         at += length

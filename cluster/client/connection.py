@@ -288,7 +288,7 @@ class ClientConnection:
 
     def _broken(self, error: BaseException) -> None:
         """End the client after an internal error, so that pending calls fail instead of hanging."""
-        failure = ConnectionLostError(f"a mistake in the client: {error!r}", reason_code="internal")
+        failure = ConnectionLostError(f"internal error in the client: {error!r}", reason_code="internal")
         failure.__cause__ = error
         self.stop(failure)
 
@@ -383,7 +383,7 @@ class ClientConnection:
         self._channel.link = None
         link.part()
         loop = asyncio.get_running_loop()
-        self._former_handle = loop.call_later(FORMER_S, link.end, "what was underway took too long")
+        self._former_handle = loop.call_later(FORMER_S, link.end, "the old connection did not drain in time")
 
     def _former_received(self, link: Link, data: bytes) -> None:
         former = self._protocol.former

@@ -78,7 +78,7 @@ class Delivery:
         """A consumption report is due when `taken` reaches this value."""
         self.dropped: Counter[str] = Counter()
         """The number of dropped notifications, by reason."""
-        self.doubles = 0
+        self.duplicates = 0
         """The number of duplicate notifications that were skipped."""
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
         self.wide: Inbox | None = None
@@ -224,14 +224,14 @@ class Delivery:
         return KEPT_WINDOWS * self._window_full
 
     @property
-    def _lying(self) -> int:
+    def _unread_count(self) -> int:
         """The number of unread notifications that use credit."""
         return self.received - self.taken if self.positions is None else self.positions.outstanding
 
     @property
     def crowded(self) -> bool:
         """Whether unread notifications use at least half of the receive window, by count or by bytes."""
-        return self._heavy or 2 * self._lying >= self.window
+        return self._heavy or 2 * self._unread_count >= self.window
 
     def weigh(self, flight_bytes: int) -> None:
         """Determine whether unread notifications use at least half of the byte limit `flight_bytes`.
@@ -240,7 +240,7 @@ class Delivery:
         """
         still, self._received_before = self.received == self._received_before, self.received
         self._heavy = False
-        if still and self._lying:
+        if still and self._unread_count:
             shared = (inbox for inbox in self.inboxes if not inbox.aside)
             size = sum(len(notification.payload) for inbox in shared for notification in inbox.queue)
             self._heavy = 2 * size >= flight_bytes
@@ -276,10 +276,10 @@ class Delivery:
         """Return the consumed count to report, or None if it has not changed."""
         if self.taken == self.reported:
             return None
-        self.told()
+        self.mark_reported()
         return self.taken
 
-    def told(self) -> None:
+    def mark_reported(self) -> None:
         """Record that the current consumed count has been reported."""
         self.reported = self.taken
         self.report_at = self.taken + self._step
@@ -313,13 +313,13 @@ class Delivery:
         if self.wide is not None:
             inboxes.add(self.wide)
         self._detached.clear()
-        lying: set[int] = set()
+        queued: set[int] = set()
         for inbox in inboxes:
             for notification in inbox.queue:
                 notification._holders = 0
                 if not inbox.aside:
-                    lying.add(id(notification))
-        self.window = max(1, min(self._window_full, 2 * self._window_full - len(lying)))
+                    queued.add(id(notification))
+        self.window = max(1, min(self._window_full, 2 * self._window_full - len(queued)))
         self._step = max(1, self.window // 4)
         if self._served:
             came = self.watermarks.copy()
@@ -356,14 +356,14 @@ class Delivery:
             # The broker deduplicates durable sessions, so watermarks must not filter out its redeliveries.
             return self._notify_durable(frame, of_run, sequences, lengths, matches)
         if frame.facts:
-            return self.notify_told(frame, counted=True)
-        doubles = self.watermarks.take(of_run, sequences)
+            return self.notify_results(frame, counted=True)
+        duplicates = self.watermarks.take(of_run, sequences)
         if self._served_in_context.numbers:
-            return self._notify_singly(frame, doubles or ())
-        if doubles:
-            self.pass_over(len(doubles))
+            return self._notify_singly(frame, duplicates or ())
+        if duplicates:
+            self.pass_over(len(duplicates))
             of_run, sequences, lengths, matches, numbers, payload = without(
-                doubles, of_run, sequences, lengths, matches, numbers, payload
+                duplicates, of_run, sequences, lengths, matches, numbers, payload
             )
         if self._stale:
             self._derive()
@@ -371,11 +371,11 @@ class Delivery:
             return self._notify_alone(of_run, sequences, lengths, matches, numbers, payload)
         return self._notify_many(of_run, sequences, lengths, matches, numbers, payload)
 
-    def _notify_singly(self, frame: Notify, doubles: Collection[int]) -> set[Inbox]:
-        self.pass_over(len(doubles))
+    def _notify_singly(self, frame: Notify, duplicates: Collection[int]) -> set[Inbox]:
+        self.pass_over(len(duplicates))
         touched: set[Inbox] = set()
         for place, one in enumerate(split(frame)):
-            if place not in doubles:
+            if place not in duplicates:
                 touched |= self.deliver(one.run, one.sequence, one.payload, one.numbers, counted=True)
         return touched
 
@@ -535,7 +535,7 @@ class Delivery:
                 touched.add(self._inboxes[frame.number])  # wakes `caught_up` even if the series was empty
         return touched
 
-    def notify_told(self, frame: Notify, *, counted: bool) -> set[Inbox]:
+    def notify_results(self, frame: Notify, *, counted: bool) -> set[Inbox]:
         """Dispatch rule results like `notify`, but without deduplication. See `deliver` for `counted`.
 
         A rule may emit an old publication, or the same one twice, so watermarks do not apply.
@@ -608,7 +608,7 @@ class Delivery:
     def pass_over(self, count: int = 1) -> None:
         """Count duplicates on the current connection as consumed, without delivering them."""
         self.taken += count
-        self.doubles += count
+        self.duplicates += count
 
     def hold(self, count: int) -> None:
         """Count notifications as received that are delivered or skipped later."""

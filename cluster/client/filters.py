@@ -42,7 +42,7 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
         from cluster.folding.keywords import query_of
 
         if written:
-            raise FilterError(f"the filter has a rule behind 'then' already, so {', '.join(rule)} can't be given too")
+            raise FilterError(f"the filter has a rule behind 'then' already, so {', '.join(rule)} cannot be given too")
         written = query_of(**rule).text
     return f"{text} {THEN} {written}" if written else text
 

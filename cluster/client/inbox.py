@@ -44,7 +44,7 @@ class Inbox:
             "patience",
             "policy",
         ),
-        *("queue", "returned", "told", "was_read"),
+        *("queue", "returned", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
@@ -57,7 +57,7 @@ class Inbox:
         except PolicyError:
             parsed = policy_of(BLOCK)  # the broker will refuse the subscription
         self.policy, self.attribute = parsed.name, parsed.attribute or ""
-        self.aside = self.overflows = self.told = self.was_read = False
+        self.aside = self.overflows = self.warned = self.was_read = False
         self.failure: KittiwakeError | None = None
         self.returned: deque[Notification] | None = None
         self.head: Notification | None = None

@@ -53,7 +53,7 @@ class FormerSession:
         self._delivery = delivery
         self._held: dict[Key, ReceivedNotification] = {}
         self._held_valid: list[NotifyValid] = []
-        self._held_told: list[Notify] = []
+        self._held_results: list[Notify] = []
         self._arrived = delivery.received
         self.over = False
         self.is_whole = False
@@ -106,7 +106,7 @@ class FormerSession:
     def _notify(self, frame: Notify) -> set[Inbox]:
         if frame.facts:
             self._count_arrived(len(frame.facts))
-            return self._delivery.notify_told(frame, counted=False)
+            return self._delivery.notify_results(frame, counted=False)
         touched: set[Inbox] = set()
         ones = split(frame)
         for one in ones:
@@ -130,7 +130,7 @@ class FormerSession:
     def hold(self, frame: Notify) -> None:
         """Buffer a Notify frame from the new connection until the old one has closed."""
         if frame.facts:
-            self._held_told.append(frame)
+            self._held_results.append(frame)
             return
         for one in split(frame):
             if one.sequence <= self._delivery.watermarks.upto(one.run[:2]):
@@ -157,13 +157,13 @@ class FormerSession:
                     self._delivery.pass_over()
                 continue
             touched |= self._delivery.deliver(one.run, one.sequence, one.payload, one.numbers, counted=one.counted)
-        for told in self._held_told:
-            touched |= self._delivery.notify_told(told, counted=True)
-        self._held_told.clear()
+        for results in self._held_results:
+            touched |= self._delivery.notify_results(results, counted=True)
+        self._held_results.clear()
         return touched
 
     def disconnected(self) -> None:
         """Handle the loss of the new connection. Its buffered notifications are kept, but no longer use credit."""
-        self._held_told.clear()  # the rules restart on the next connection
+        self._held_results.clear()  # the rules restart on the next connection
         self._held_valid.clear()  # the next connection receives them again
         self._held = {key: one._replace(counted=False) for key, one in self._held.items()}

@@ -63,19 +63,19 @@ class Notices:
 
     def unread(self, inbox: Inbox) -> None:
         """Warn once that a stream is not being read, and say where its notifications accumulate."""
-        if inbox.told:
+        if inbox.warned:
             return
-        inbox.told = True
+        inbox.warned = True
         delivery = self._protocol.delivery
         waiting = [*(inbox.returned or ()), *inbox.queue]
         if self._protocol.durable is None:
-            where = "in this program, and what has no room there is lost"
+            where = "in this program, and those above its buffer limit are lost"
         elif self._protocol.sets_aside:
             where = "on the cluster's disk"
             if waiting and waiting[-1].initial:
-                where += " once it has been given all that is valid, and in the way of all others until then"
+                where += " once its retained publications have arrived, and block all other streams until then"
         else:
-            where = "in the way of all others"
+            where = "in this program, and block all other streams"
         advice = "read it, or close it"
         if inbox is delivery.left_behind:
             advice = "an earlier program has left it: subscribe to it, or connect with held='close'"

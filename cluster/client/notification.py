@@ -117,7 +117,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         return _encode(self.attributes) if hides_some else self._payload
 
     @property
-    def _told(self) -> Facts | None:
+    def _rule_facts(self) -> Facts | None:
         """The metadata from the subscription's rule, or from the condition that published this result."""
         if self._facts is None and self._run[0].startswith(PUBLISHER_PREFIX):
             self.attributes  # noqa: B018  decodes both
@@ -135,12 +135,12 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         "full"              a new key was ignored because a limit was reached
         "restarted"         the rule lost its state, for example with the connection
         """
-        return "reading" if self._told is None else self._told.what
+        return "reading" if self._rule_facts is None else self._rule_facts.what
 
     @property
     def per(self) -> Value | tuple[Value, ...]:
         """The value of the rule's `per` attribute, a tuple if there are several, or None without `per`."""
-        key = None if self._told is None else self._told.key
+        key = None if self._rule_facts is None else self._rule_facts.key
         if key is None:
             return None
         return key[0] if len(key) == 1 else tuple(key)
@@ -148,27 +148,27 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     @property
     def at(self) -> float:
         """When the rule's event occurred, in Unix seconds. It can be later than `time`."""
-        return self.time if self._told is None else self._told.at_us / 1e6
+        return self.time if self._rule_facts is None else self._rule_facts.at_us / 1e6
 
     @property
     def since(self) -> float | None:
         """When the reported state began, in Unix seconds, for "entered", "left" and "silent" events."""
-        return self._told.since_us / 1e6 if self._told is not None and self._told.since_us else None
+        return self._rule_facts.since_us / 1e6 if self._rule_facts is not None and self._rule_facts.since_us else None
 
     @property
     def rank(self) -> int | None:
         """The position in a `top` rule's ranking, from 1, or None."""
-        return self._told.rank or None if self._told is not None else None
+        return self._rule_facts.rank or None if self._rule_facts is not None else None
 
     @property
     def number(self) -> int:
         """The number of this result of the rule, from 1, or 0 without a rule. A gap means that results were dropped."""
-        return 0 if self._told is None else self._told.number
+        return 0 if self._rule_facts is None else self._rule_facts.number
 
     @property
     def late(self) -> bool:
         """Whether the reading arrived after the rule's clock had passed its timestamp."""
-        return self._told is not None and self._told.late
+        return self._rule_facts is not None and self._rule_facts.late
 
     async def ack(self, *, upto: bool = False) -> None:
         """Acknowledge this notification, so that the durable session does not redeliver it.
@@ -204,7 +204,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         return self._positions
 
     def __repr__(self) -> str:
-        if self._told is not None:
+        if self._rule_facts is not None:
             return (
                 f"Notification(what={self.what!r}, per={self.per!r}, at={self.at!r}, number={self.number}, "
                 f"subscription_ids={self.subscription_ids}, attributes={self.attributes!r})"

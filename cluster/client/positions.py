@@ -26,7 +26,7 @@ from cluster.errors import KittiwakeError
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Consumed, Settle
 
-State = Literal["lying", "taken", "refused"]
+State = Literal["queued", "taken", "refused"]
 
 
 class Positions:
@@ -50,7 +50,7 @@ class Positions:
         self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
         self._handed: set[int] = set()  # those in `_seen` that are not yet reported
         self._reported = 0
-        self.lying = 0
+        self.queued = 0
         """The number of notifications in the state "queued"."""
 
     @property
@@ -70,7 +70,7 @@ class Positions:
     @property
     def at_rest(self) -> bool:
         """Whether no notification is queued and no report is pending."""
-        return not (self.lying or self._singles or self._refused or self._handed or self.upto > self._reported)
+        return not (self.queued or self._singles or self._refused or self._handed or self.upto > self._reported)
 
     def connecting(self) -> None:
         """Prepare to repeat all acknowledgements on a new connection, because earlier reports may have been lost."""
@@ -83,10 +83,10 @@ class Positions:
         """Record a received notification, and return whether it should be delivered rather than skipped."""
         state = self._outstanding.get(position)
         if state is not None:
-            self._set(position, "lying")
-            if state != "lying":
+            self._set(position, "queued")
+            if state != "queued":
                 self._seen.discard(position)
-            return state != "lying"
+            return state != "queued"
         if position <= self._highest:
             if position > self.upto:
                 self._singles.append(position)
@@ -94,12 +94,12 @@ class Positions:
                 self._reported = 0  # the acknowledgement was lost or is in flight, so repeat it
             return False
         self._highest = position
-        self._outstanding[position] = "lying"
-        self.lying += 1
+        self._outstanding[position] = "queued"
+        self.queued += 1
         return True
 
     def _set(self, position: int, state: State) -> None:
-        self.lying += (state == "lying") - (self._outstanding[position] == "lying")
+        self.queued += (state == "queued") - (self._outstanding[position] == "queued")
         self._outstanding[position] = state
 
     def hand(self, position: int) -> None:
@@ -114,7 +114,7 @@ class Positions:
         Args:
             again: Whether it was discarded unread, and must be redelivered on the next connection.
         """
-        if self._outstanding.get(position) == "lying":
+        if self._outstanding.get(position) == "queued":
             if self.manual or again:
                 self._set(position, "taken")
             else:
@@ -140,7 +140,7 @@ class Positions:
     def refuse(self, position: int) -> None:
         """Request redelivery of a notification, unless it is already acknowledged or refused."""
         self._check()
-        if self._outstanding.get(position) in ("taken", "lying"):
+        if self._outstanding.get(position) in ("taken", "queued"):
             self._set(position, "refused")
             self.hand(position)
             self._refused.append(position)
@@ -153,7 +153,7 @@ class Positions:
     def gone(self, positions: Iterable[int]) -> None:
         """Remove positions that the broker has dropped and will not redeliver, unless they are still queued."""
         for position in positions:
-            if self._outstanding.get(position) != "lying":
+            if self._outstanding.get(position) != "queued":
                 self._remove(position)
 
     def _remove(self, position: int) -> State | None:
@@ -165,7 +165,7 @@ class Positions:
         state = self._remove(position)
         if state is None:
             return
-        self.lying -= state == "lying"
+        self.queued -= state == "queued"
         if position > self.upto:
             self._above.add(position)
             self._singles.append(position)
@@ -194,7 +194,7 @@ class Positions:
     def check(self) -> None:
         """Assert all invariants. This is slow and meant for tests."""
         assert list(self._outstanding) == sorted(self._outstanding)
-        assert self.lying == list(self._outstanding.values()).count("lying")
+        assert self.queued == list(self._outstanding.values()).count("queued")
         assert all(one <= self._highest for one in self._above)
         assert self._handed | self._seen <= self._outstanding.keys()
         assert not self._above & self._outstanding.keys()

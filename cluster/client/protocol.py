@@ -132,8 +132,8 @@ class ClientProtocol:
         self._output: list[bytes] = []
         self._silent_ticks = 0
         self._refused_logins = 0
-        self._told_restored = False
-        self._told_aside = False
+        self._restored_reported = False
+        self._sent_set_aside = False
         """Whether a SetAside request was ever sent, so that the broker may have paused subscriptions."""
         self._read_since = False
         """Whether a set-aside stream is being read again, so that `take_output` must update the broker."""
@@ -226,7 +226,7 @@ class ClientProtocol:
             if delivery.taken >= delivery.report_at:
                 self._report(output)
             if self._read_since and self.sets_aside:
-                self._say_aside()
+                self._send_set_aside()
             output += self.requests.take()
             if self.former is not None or not self.requests.restoring:
                 output += self.publishing.take()
@@ -299,7 +299,7 @@ class ClientProtocol:
             if isinstance(frame, Done) and frame.warning:
                 outcomes.append(Warned(request.number, frame.warning))
             outcomes.append(request)
-            self._tell_restored(outcomes)
+            self._report_restored(outcomes)
         elif isinstance(frame, Move):
             if self.former is not None:
                 self.asked = frame.addresses  # deferred until the current migration ends
@@ -362,7 +362,7 @@ class ClientProtocol:
         self.durable_inboxes.leave_behind(self.left_behind)
         return set(struct.unpack(f"<{len(welcome.held) // 4}I", welcome.held))
 
-    def check_room(self, count: int) -> None:
+    def check_subscription_limit(self, count: int) -> None:
         """Raise RefusedError if `count` more subscriptions would exceed the connected broker's limit.
 
         Checking locally avoids opening most of a large group before the broker refuses one.
@@ -384,12 +384,12 @@ class ClientProtocol:
 
     # Unread streams
 
-    def look_about(self, waiting: Collection[Inbox]) -> list[Inbox]:
+    def set_aside_unread(self, waiting: Collection[Inbox]) -> list[Inbox]:
         """Set unread streams aside and return them; see `Unread.look`. A durable session needs the broker's support."""
         unread = self._unread.look(waiting)
         if self.delivery.positions is not None and self.sets_aside:
             for inbox in unread:
-                self._say_aside([inbox])
+                self._send_set_aside([inbox])
         return unread
 
     @property
@@ -411,7 +411,7 @@ class ClientProtocol:
         if self.delivery.positions is not None:
             self.durable_inboxes.collect(wide)
 
-    def _say_aside_again(self) -> None:
+    def _resend_set_aside(self) -> None:
         """Resend the set-aside state on a new connection, because the previous request may have been lost."""
         delivery = self.delivery
         if not self.sets_aside or delivery.positions is None:
@@ -421,12 +421,12 @@ class ClientProtocol:
         read = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
         for inbox in read:
             inbox.aside = True
-        self._say_aside([inbox for inbox in delivery.inboxes if inbox.aside])
+        self._send_set_aside([inbox for inbox in delivery.inboxes if inbox.aside])
         for inbox in read:
             delivery.share_again(inbox)
         self._read_since = bool(read)
 
-    def _say_aside(self, given_back: Collection[Inbox] = ()) -> None:
+    def _send_set_aside(self, given_back: Collection[Inbox] = ()) -> None:
         """Send SetAside with the numbers of all unread subscriptions.
 
         Args:
@@ -447,7 +447,7 @@ class ClientProtocol:
         self.requests.set_aside(
             struct.pack(f"<{len(numbers)}I", *numbers), struct.pack(f"<{len(kept)}Q", *kept), answered
         )
-        self._told_aside = True
+        self._sent_set_aside = True
         self._read_since = False
 
     def _open(self, welcome: Welcome, outcomes: list[Outcome]) -> None:
@@ -469,22 +469,22 @@ class ClientProtocol:
             self.former.successor = welcome.successor
         elif welcome.successor is not None:
             self._output.append(_MOVE_OVER[False])  # the old connection closed after Hello was sent
-        self._told_restored = False
+        self._restored_reported = False
         returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
         held = self._resume(welcome) if self.durable is not None else ()
         self.requests.connected(waiting=self.former is not None, held=held, context=welcome.context)
-        if self._told_aside:
-            self._say_aside_again()
+        if self._sent_set_aside:
+            self._resend_set_aside()
         if kept := {inbox for inbox in returned if inbox.queue}:
             outcomes.append(Arrived(kept))
         outcomes.extend(
             self.publishing.connected(welcome.publish_window, welcome.publish_window_bytes, welcome.frame_bytes)
         )
-        self._tell_restored(outcomes)
+        self._report_restored(outcomes)
 
-    def _tell_restored(self, outcomes: list[Outcome]) -> None:
-        if self.former is not None and not self._told_restored and not self.requests.restoring:
-            self._told_restored = True
+    def _report_restored(self, outcomes: list[Outcome]) -> None:
+        if self.former is not None and not self._restored_reported and not self.requests.restoring:
+            self._restored_reported = True
             outcomes.append(Restored())
 
     def part(self) -> FormerSession:
@@ -503,13 +503,13 @@ class ClientProtocol:
         touched = former.end()
         if self.state == "open" and former.successor is not None:
             self._output.append(_MOVE_OVER[former.is_whole])
-        self.requests.go_on()
+        self.requests.finish_move()
         return touched
 
     def _report(self, output: list[bytes]) -> None:
         if self.delivery.positions is not None:
             output += self.delivery.positions.report()
-            self.delivery.told()
+            self.delivery.mark_reported()
             return
         count = self.delivery.report()
         if count is not None:

@@ -202,16 +202,16 @@ class PublishingClient:
     def _pack_batch(self, publications: Iterator[Mapping[str, Any]]) -> tuple[list[bytes], bool, Exception | None]:
         """Encode up to one frame of publications. Return them, whether more may follow, and any exception raised."""
         publishing = self._channel.protocol.publishing
-        room = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
-        room_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
+        capacity = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
+        free_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
         pack = self._packer.pack
         batch: list[bytes] = []
         try:
             for attributes in publications:
                 packed = pack(attributes)
                 batch.append(packed)
-                room_bytes -= len(packed)
-                if len(batch) >= room or room_bytes <= 0:
+                free_bytes -= len(packed)
+                if len(batch) >= capacity or free_bytes <= 0:
                     return batch, True, None
         except Exception as error:
             return batch, False, error

@@ -174,7 +174,7 @@ class Publishing:
 
     def offer(self, offer: Offer) -> bool:
         """Queue the offer; return whether it was admitted at once."""
-        if not self._offers and self._room(offer):
+        if not self._offers and self._fits_window(offer):
             self._admit(offer)
             return True
         self._offers.append(offer)
@@ -221,8 +221,8 @@ class Publishing:
         if frame.not_kept:
             self.not_kept_count += self._reject(frame.not_kept, upto)
         if upto > self.acknowledged:
-            self._in_flight_size -= self._forget(self._sent, upto)
-            self._forget(self._waiting, upto)
+            self._in_flight_size -= self._drop_acknowledged(self._sent, upto)
+            self._drop_acknowledged(self._waiting, upto)
             self.acknowledged = upto
             self._in_flight_upto = max(self._in_flight_upto, upto)
             unsettled = self._unsettled
@@ -292,7 +292,7 @@ class Publishing:
 
     # Helpers
 
-    def _room(self, offer: Offer) -> bool:
+    def _fits_window(self, offer: Offer) -> bool:
         if not self._connected:
             return False
         unacknowledged = self.next_sequence - 1 - self.acknowledged
@@ -333,7 +333,7 @@ class Publishing:
     def _admit_all(self) -> list[Offer]:
         admitted: list[Offer] = []
         offers = self._offers
-        while offers and (offers[0].withdrawn or self._room(offers[0])):
+        while offers and (offers[0].withdrawn or self._fits_window(offers[0])):
             offer = offers.popleft()
             if not offer.withdrawn:
                 self._admit(offer)
@@ -342,24 +342,24 @@ class Publishing:
 
     def _credit(self, chunk: _Chunk) -> int:
         """Return how many of the chunk's publications may be sent now."""
-        room = min(self.window - (self._in_flight_upto - self.acknowledged), chunk.count)
-        room_bytes = self.window_bytes - self._in_flight_size
-        if room == chunk.count and chunk.size <= room_bytes and self._fits(chunk.count, chunk.size):
-            return room
+        capacity = min(self.window - (self._in_flight_upto - self.acknowledged), chunk.count)
+        free_bytes = self.window_bytes - self._in_flight_size
+        if capacity == chunk.count and chunk.size <= free_bytes and self._fits(chunk.count, chunk.size):
+            return capacity
         size = 0
-        for count in range(max(room, 0)):
+        for count in range(max(capacity, 0)):
             size += len(chunk.packed[chunk.start + count])
             # With nothing in flight, always send one publication. The broker accepts it even above the byte credit,
             # which could otherwise never grow. If it exceeds a reduced frame limit, the broker reports an error.
             alone = count == 0 and self._in_flight_upto == self.acknowledged
-            if not alone and (size > room_bytes or not self._fits(count + 1, size)):
+            if not alone and (size > free_bytes or not self._fits(count + 1, size)):
                 return count
-        return max(room, 0)
+        return max(capacity, 0)
 
     def _fits(self, count: int, size: int) -> bool:
         return size + 4 * count + FRAME_OVERHEAD <= self.frame_bytes
 
-    def _forget(self, chunks: deque[_Chunk], upto: int) -> int:
+    def _drop_acknowledged(self, chunks: deque[_Chunk], upto: int) -> int:
         """Drop the publications up to sequence number `upto` from the queue, and return their size in bytes."""
         size = 0
         while chunks and chunks[0].first_sequence <= upto:

@@ -45,7 +45,7 @@ from cluster.wire.frames import (
 
 NUMBER_COUNT = 1 << SUBSCRIPTION_BITS
 
-RESTORES_UNDERWAY = 64
+RESTORES_IN_FLIGHT = 64
 """Maximum restore requests in flight during a migration, which is about 4 ms of work for the broker."""
 NO_NUMBER = -1
 """The subscription number of a request that concerns no subscription."""
@@ -269,7 +269,7 @@ class Requests:
         for number, entry in self._entries.items():
             if entry.filter is not None and not entry.closing and number not in held:
                 self._to_restore.append(number)
-        self._restore(RESTORES_UNDERWAY if waiting else len(self._to_restore))
+        self._restore(RESTORES_IN_FLIGHT if waiting else len(self._to_restore))
         if not waiting:
             for request in repeat:
                 self._send(request)
@@ -287,7 +287,7 @@ class Requests:
             assert entry.filter is not None, f"subscription {number} was never held"
             self._restoring.add(self._request("restore", number, entry.filter, entry.policy, None).id)
 
-    def go_on(self) -> None:
+    def finish_move(self) -> None:
         """Send the requests that were deferred during a migration."""
         if self._waiting:
             self._restore(len(self._restoring) + len(self._to_restore))
@@ -315,7 +315,7 @@ class Requests:
         if request is None:
             raise CodecError(f"request {frame.request} was answered, which was not asked")
         self._restoring.discard(request.id)
-        self._restore(RESTORES_UNDERWAY)
+        self._restore(RESTORES_IN_FLIGHT)
         if request.kind == "context" and isinstance(frame, Done):
             self.context = {name: one for name, one in (self.context | request.values).items() if one is not None}
         if request.kind in ("unpublish", "set aside", "tell again", "context", "restore context"):

@@ -82,7 +82,7 @@ class Stream(abc.ABC):
 
     async def __anext__(self) -> Notification:
         if self._handed:
-            self._came_back()
+            self._acknowledge_previous()
         queue = self._queue
         while not queue:
             await self._arrival()
@@ -114,7 +114,7 @@ class Stream(abc.ABC):
     async def _take_out(self, limit: int) -> list[Notification]:
         """Like `take`, but the caller must pass durable notifications to `_hand` when the application gets them."""
         if self._handed:
-            self._came_back()
+            self._acknowledge_previous()
         queue = self._queue
         try:
             while not queue:
@@ -146,7 +146,7 @@ class Stream(abc.ABC):
             # Report now: a redelivered notification may crash the program again, and must count towards max_deliver.
             self._channel.report_consumed()
 
-    def _came_back(self) -> None:
+    def _acknowledge_previous(self) -> None:
         """Acknowledge the previously returned durable notifications, because the application has requested more."""
         handed, self._handed = self._handed, []
         delivery = self._delivery
@@ -236,17 +236,17 @@ class _Subscribed(Stream):
         Cancelling the call does not undo the unsubscribe.
         """
         if self._gone is None:
-            self._let_go()
+            self._unsubscribe()
         assert self._gone is not None
         await asyncio.shield(self._gone)
 
-    def _let_go(self) -> None:
+    def _unsubscribe(self) -> None:
         """End the stream and send the unsubscribe requests, without waiting for replies."""
         if self._gone is not None:
             return
         self._gone = asyncio.get_running_loop().create_future()
         self._finish("closed")
-        self._came_back()
+        self._acknowledge_previous()
         self._discard()
         requests = self._channel.protocol.requests
         for number in self._numbers:
@@ -398,7 +398,7 @@ class Notifications(Stream):
         Queued notifications are discarded. In a durable session, they are redelivered on the next connection.
         """
         self._finish("closed")
-        self._came_back()
+        self._acknowledge_previous()
         self._discard()
 
 

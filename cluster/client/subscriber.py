@@ -225,7 +225,7 @@ class SubscribingClient:
         valid = initial == "valid"
         protocol = self._protocol
         if len(filters) > 1:
-            protocol.check_room(len(filters) - len(protocol.left_behind))
+            protocol.check_subscription_limit(len(filters) - len(protocol.left_behind))
         future = asyncio.get_running_loop().create_future()
         unanswered = len(filters)
 
@@ -271,12 +271,12 @@ class SubscribingClient:
                 else:
                     raise _at_place(request.error, numbers.index(request.number))
             if self._closes_held:
-                self._look_at_held()
+                self._schedule_held_check()
             if taken_up and stream._inbox.failure is not None:
                 self._arrived([stream._inbox])
         except BaseException:
             stream._numbers = tuple(numbers)
-            stream._let_go()
+            stream._unsubscribe()
             raise
 
     # Callbacks of the connection
@@ -284,7 +284,7 @@ class SubscribingClient:
     def _opened(self, welcome: Welcome) -> None:
         self._notices.opened(welcome.resumed, has_streams=bool(self._streams))
         if self._protocol.left_behind:
-            self._look_at_held()
+            self._schedule_held_check()
 
     def _arrived(self, inboxes: Iterable[Inbox]) -> None:
         for inbox in inboxes:
@@ -313,7 +313,7 @@ class SubscribingClient:
 
     # Unread streams
 
-    def _look_at_held(self) -> None:
+    def _schedule_held_check(self) -> None:
         """Schedule a check in HELD_S seconds for an earlier program's subscriptions that are still not resumed."""
         if self._held_handle is not None:
             self._held_handle.cancel()
@@ -335,17 +335,17 @@ class SubscribingClient:
         group._numbers = numbers
         self._streams[group._inbox] = group
         self._protocol.take_up(numbers, group._inbox)
-        group._let_go()
+        group._unsubscribe()
         return group
 
-    def _look_about(self) -> None:
+    def _check_unread(self) -> None:
         """Find unread streams, set them aside, and log a warning for each."""
         delivery, welcome = self._protocol.delivery, self._protocol.welcome
         if welcome is not None:
             delivery.weigh(welcome.flight_bytes)
         if delivery.crowded or delivery.set_aside_any:
             waiting = {inbox for inbox, stream in self._streams.items() if stream._waiters}
-            for inbox in self._protocol.look_about(waiting):
+            for inbox in self._protocol.set_aside_unread(waiting):
                 self._notices.unread(inbox)
 
     def _end_streams(self, error: ConnectionLostError) -> None:
@@ -369,7 +369,7 @@ class SubscribingClient:
 
     def _report(self) -> None:
         self._report_handle = None
-        self._look_about()
+        self._check_unread()
         self._channel.report_consumed()
         if not self._protocol.delivery.at_rest:
             self._report_later()

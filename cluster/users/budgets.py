@@ -76,7 +76,7 @@ class PublishingBudget:
         """Charge refused publications, which cost the cluster more than accepted ones."""
         self._publications.take(count * self._refused_counts, now_ms)
 
-    def room(self, now_ms: int) -> tuple[int | None, int | None]:
+    def available(self, now_ms: int) -> tuple[int | None, int | None]:
         """Return how many (publications, bytes) each client may send now. None means unlimited."""
         left = self._publications.refill(now_ms)
         publications = None if left >= 0 and not self._counts else max(0, int(left))
@@ -100,7 +100,7 @@ class PublishingBudget:
 
     def is_unused(self, now_ms: int) -> bool:
         """Return whether this budget can be dropped, because it has no clients and its buckets are full."""
-        self.room(now_ms)
+        self.available(now_ms)
         return not self.clients and self._publications.is_full and (self._bytes is None or self._bytes.is_full)
 
 

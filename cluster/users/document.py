@@ -31,7 +31,7 @@ from cluster.users import template
 from cluster.users.directory import Hook, check_hook
 from cluster.users.named_files import DamagedFileError, NamedFiles
 from cluster.users.secrets import parse_secret
-from cluster.users.tokens import TokenJudge, Tokens
+from cluster.users.tokens import TokenValidator, Tokens
 from cluster.yaml_lines import Lines
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
@@ -39,7 +39,7 @@ NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : a
 RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
 """User names reserved for the cluster's own publications."""
 FILE_BYTES: Final = 16 << 20
-MISTAKES_TOLD: Final = 20
+ERRORS_SHOWN: Final = 20
 
 Positive = Annotated[int, Meta(ge=1)]
 Value = bool | int | float | str | None
@@ -191,15 +191,15 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
 
     roles: dict[str, Role] = each("roles", file.roles, _role)
     users: dict[str, User] = each("users", file.users, _user)
-    mistakes += [_told(lines, path, what) for path, what in _contradictions(file, roles, users)]
+    mistakes += [_located(lines, path, what) for path, what in _contradictions(file, roles, users)]
     if not mistakes and not users and file.tokens is None and file.hook is None:
         mistakes.append(f"{source}:1: nobody could log in; `kittiwake user add NAME --role ROLE` adds a user")
     if mistakes:
-        more = len(mistakes) - MISTAKES_TOLD
-        raise ConfigError("\n".join([*mistakes[:MISTAKES_TOLD], *([f"and {more} mistakes more"] if more > 0 else [])]))
+        more = len(mistakes) - ERRORS_SHOWN
+        raise ConfigError("\n".join([*mistakes[:ERRORS_SHOWN], *([f"and {more} mistakes more"] if more > 0 else [])]))
     tokens, hook, named = file.tokens, file.hook, named or NamedFiles()
     if tokens is not None:
-        tokens = _with_file(tokens, ("tokens", "keys"), tokens.issuer, TokenJudge, folder, lines, named)
+        tokens = _with_file(tokens, ("tokens", "keys"), tokens.issuer, TokenValidator, folder, lines, named)
     if hook is not None and hook.ca is not None:
         hook = _with_file(hook, ("hook", "ca"), hook.url, check_hook, folder, lines, named)
     elif hook is not None:
@@ -230,7 +230,7 @@ def _with_file(
     try:
         text = path.read_text(encoding="utf-8-sig", errors="replace")
     except OSError as error:
-        unreadable = _told(lines, place, f"{name}: {error.strerror}")
+        unreadable = _located(lines, place, f"{name}: {error.strerror}")
     try:
         _check(msgspec.structs.replace(settings, **{key: text}), check, lines, section)
     except DamagedFileError as error:
@@ -262,7 +262,7 @@ def _role(value: Any, lines: Lines, path: Places) -> Role:
         try:
             template.check(text)
         except FilterError as error:
-            raise ConfigError(_told(lines, (*path, key), f"neither all, none nor a filter: {error}")) from error
+            raise ConfigError(_located(lines, (*path, key), f"neither all, none nor a filter: {error}")) from error
     return role
 
 
@@ -278,25 +278,25 @@ def _set(value: Any, lines: Lines, path: Places) -> Value:
         # YAML parses unquoted dates, so use their source text instead.
         return literal(value if isinstance(value, bool | int | float | str) else lines.texts[path])
     except FilterError as error:
-        raise ConfigError(_told(lines, path, str(error))) from error
+        raise ConfigError(_located(lines, path, str(error))) from error
 
 
 def _user(value: Any, lines: Lines, path: Places) -> User:
     _check_name(lines, path)
     if path[-1] in RESERVED_NAMES:
-        raise ConfigError(_told(lines, path, "the cluster itself has this name"))
+        raise ConfigError(_located(lines, path, "the cluster itself has this name"))
     user = settings_from(value, User, lines.source, lines, path)
     for place, text in enumerate(user.secrets):
         try:
             parse_secret(text)
         except ValueError as error:
-            raise ConfigError(_told(lines, (*path, "secrets", place), str(error))) from error
+            raise ConfigError(_located(lines, (*path, "secrets", place), str(error))) from error
     return user
 
 
 def _check_name(lines: Lines, path: Places) -> None:
     if NAME.fullmatch(str(path[-1])) is None:
-        raise ConfigError(_told(lines, path, NAME_RULE))
+        raise ConfigError(_located(lines, path, NAME_RULE))
 
 
 def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, User]) -> Iterator[tuple[Places, str]]:
@@ -317,7 +317,7 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
             yield ("users", name), "neither secrets nor a certificate: nobody could log in by this name"
 
 
-def _told(lines: Lines, path: Places, what: str) -> str:
+def _located(lines: Lines, path: Places, what: str) -> str:
     """Prefix an error message with its location: `users.yaml:7: users.maria.secrets[0]: ...`."""
     key = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
     return f"{lines.source}:{lines.line(path)}: {key}: {what}"

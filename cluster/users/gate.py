@@ -35,7 +35,7 @@ from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import NAME, RESERVED_NAMES, Role, User, UsersDocument, decode, encode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.users.secrets import StoredSecret, parse_secret
-from cluster.users.tokens import TokenError, TokenJudge
+from cluster.users.tokens import TokenError, TokenValidator
 from cluster.wire.mqtt_state import GuestLogin
 
 WRONG: Final = "the name or the secret is wrong"
@@ -115,7 +115,7 @@ class Gate:
         """Whether the cluster has no users, and therefore no access control."""
         self._key = key
         self._document = UsersDocument()
-        self._tokens: TokenJudge | None = None
+        self._tokens: TokenValidator | None = None
         self._tokens_failure = ""
         self._permissions: dict[tuple[str, str], Permission] = {}  # by (user, role)
         self._certificates: dict[str, str] = {}
@@ -138,7 +138,7 @@ class Gate:
         self.is_open = not users.document
         self._document = document = decode(users.document) if users.document else UsersDocument()
         self._certificates = {user.certificate: name for name, user in document.users.items() if user.certificate}
-        self._tokens, self._tokens_failure = _token_judge(document)
+        self._tokens, self._tokens_failure = _token_validator(document)
         self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook")}
         self._known_wrong.clear()
         if former.hook != document.hook:
@@ -265,7 +265,7 @@ class Gate:
         if self._tokens is None:
             return _wrong(self._tokens_failure)
         try:
-            holder = self._tokens.judge(request.password, now_ms)
+            holder = self._tokens.validate(request.password, now_ms)
         except TokenError as error:
             if error.is_over:
                 return LoginRefused("expired", str(error), str(error))
@@ -358,12 +358,12 @@ def _is_name(name: str) -> bool:
     return NAME.fullmatch(name) is not None and name not in RESERVED_NAMES
 
 
-def _token_judge(document: UsersDocument) -> tuple[TokenJudge | None, str]:
+def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, str]:
     """Return the token validator, or None and the reason why tokens cannot be validated."""
     if document.tokens is None:
         return None, "this cluster takes no tokens"
     try:
-        return TokenJudge(document.tokens), ""
+        return TokenValidator(document.tokens), ""
     except ConfigError as error:
         return None, f"no token can be validated: tokens.{error}"
 

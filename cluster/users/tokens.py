@@ -65,7 +65,7 @@ class TokenError(Exception):
         self.is_over = is_over
 
 
-class TokenJudge:
+class TokenValidator:
     """Validates tokens. In its settings, `keys` must hold the JWKS text instead of a path."""
 
     def __init__(self, settings: Tokens) -> None:
@@ -103,7 +103,7 @@ class TokenJudge:
                         continue  # the key is malformed, or its curve does not fit the algorithm
         return found
 
-    def judge(self, token: str, now_ms: int) -> TokenHolder:
+    def validate(self, token: str, now_ms: int) -> TokenHolder:
         """Validate a token at `now_ms` (Unix milliseconds), in about 0.1 ms. Raises TokenError if it is invalid."""
         try:
             claims = self._claims(token)

@@ -36,16 +36,16 @@ def folded_before_doubles_are_out(replace: Replace) -> None:
 
 @mutant("a client takes what a rule tells for a double, by its publisher's sequence", seeds=20, scenario="folds")
 def told_is_judged_by_sequence(replace: Replace) -> None:
-    original = Delivery.notify_told
+    original = Delivery.notify_results
 
-    def notify_told(self: Delivery, frame: Notify, *, counted: bool) -> Any:
+    def notify_results(self: Delivery, frame: Notify, *, counted: bool) -> Any:
         run, sequence = frame.runs[0], int.from_bytes(frame.sequence[:8], "little")
         if sequence and not self.watermarks.raise_to(run[:2], sequence):
             self.taken += counted * len(frame.facts)
             return set()
         return original(self, frame, counted=counted)
 
-    replace(Delivery, "notify_told", notify_told)
+    replace(Delivery, "notify_results", notify_results)
 
 
 @mutant("a rule begins anew on another connection, and nobody is told", seeds=20, scenario="folds")

@@ -165,7 +165,7 @@ def void_accepted(replace: Replace) -> None:
 
     def recover(self: AccessPoint, view: View) -> None:
         original(self, view)
-        self._void.clear()
+        self._awaiting_renew.clear()
 
     replace(AccessPoint, "_recover", recover)
 
@@ -188,7 +188,7 @@ def old_renew_accepted(replace: Replace) -> None:
 
     def received(self: AccessPoint, peer: Peer, message: Any) -> None:
         if isinstance(message, Renew):
-            self._void.discard(peer.slot)
+            self._awaiting_renew.discard(peer.slot)
         original(self, peer, message)
 
     replace(AccessPoint, "_received", received)

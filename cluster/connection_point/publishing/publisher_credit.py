@@ -110,7 +110,7 @@ class PublisherCredit:
             if session.permission.user and budget.rates != session.permission.limits.rates:
                 budget.clients -= 1  # the role has changed
                 budget = own.budget = self._join_budget(session)
-            publications, size = budget.room(self._clock.now_ms)
+            publications, size = budget.available(self._clock.now_ms)
             window = window if publications is None else min(window, publications)
             window_bytes = window_bytes if size is None else min(window_bytes, size)
         return window, window_bytes

@@ -379,7 +379,7 @@ def restored(requests: Requests) -> list[int]:
 
 
 def test_beside_a_former_session_a_few_are_restored_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests_module, "RESTORES_UNDERWAY", 2)
+    monkeypatch.setattr(requests_module, "RESTORES_IN_FLIGHT", 2)
     requests = held(5)
     requests.connected(waiting=True)
     assert restored(requests) == [0, 1]
@@ -394,13 +394,13 @@ def test_beside_a_former_session_a_few_are_restored_at_a_time(monkeypatch: pytes
     requests.connected(waiting=True)
     assert restored(requests) == [0, 1], "another connection begins anew"
     assert requests.restoring
-    requests.go_on()
+    requests.finish_move()
     assert restored(requests) == [2, 4, 3], "nobody else serves it any more: the rest at once, then what has waited"
     requests.check()
 
 
 def test_without_a_former_session_all_are_restored_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests_module, "RESTORES_UNDERWAY", 2)
+    monkeypatch.setattr(requests_module, "RESTORES_IN_FLIGHT", 2)
     requests = held(5)
     requests.connected()
     assert restored(requests) == [0, 1, 2, 3, 4]
@@ -618,9 +618,9 @@ def test_what_comes_again_after_a_fault_is_left_out_and_counts_as_consumed() -> 
     assert [notification.sequence for notification in b.queue] == [2, 3, 5]
     assert [notification.attributes["n"] for notification in a.queue] == [0, 2, 2], "each with its own bytes"
     assert [notification.subscription_ids for notification in b.queue] == [(1,), (0, 1), (1,)]
-    assert (delivery.received, delivery.taken, delivery.doubles) == (7, 2, 2)
+    assert (delivery.received, delivery.taken, delivery.duplicates) == (7, 2, 2)
     assert delivery.notify(frame([0], [1], first=4)) == set(), "nothing but doubles"
-    assert (delivery.received, delivery.taken, delivery.doubles) == (9, 4, 4)
+    assert (delivery.received, delivery.taken, delivery.duplicates) == (9, 4, 4)
     for inbox in (a, b):
         while inbox.queue:
             delivery.took(inbox.queue.popleft())

@@ -17,7 +17,7 @@ from cluster.users.document import Role, User, UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE, with_user
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest
 from cluster.users.secrets import stored_secret
-from cluster.users.tokens import TokenJudge, Tokens
+from cluster.users.tokens import TokenValidator, Tokens
 from cluster.wire.frames import Define
 from tests.unit.users.test_gate import request, wrong
 from tests.unit.users.test_tokens import ISSUER, NOW_S, keys, public, token
@@ -82,7 +82,7 @@ def test_a_machine_without_pyjwt_refuses_tokens_and_says_why(monkeypatch: pytest
     assert isinstance(made.login(request("boss", "made"), NOW), LoggedIn)
     assert DOCUMENT.tokens is not None
     with pytest.raises(ConfigError, match="tokens need PyJWT"):
-        TokenJudge(DOCUMENT.tokens)
+        TokenValidator(DOCUMENT.tokens)
 
 
 def test_clients_behind_one_address_do_not_lock_each_other_out_by_their_tokens() -> None:

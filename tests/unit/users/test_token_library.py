@@ -14,7 +14,7 @@ from tests.unit.users.test_tokens import CLAIMS, ISSUER, NOW_S, judge, keys, tok
 
 def test_a_prefix_of_the_issuer_is_another_issuer():
     with pytest.raises(TokenError, match="Invalid issuer"):
-        judge().judge(token(iss=ISSUER[:-3]), NOW_S * 1000)
+        judge().validate(token(iss=ISSUER[:-3]), NOW_S * 1000)
 
 
 def test_a_token_signed_with_a_short_rsa_key_is_refused():
@@ -22,4 +22,4 @@ def test_a_token_signed_with_a_short_rsa_key_is_refused():
     with warnings.catch_warnings(action="ignore"):  # PyJWT warns whoever signs with it
         signed = jwt.encode(CLAIMS, key, "RS256")
     with pytest.raises(TokenError, match="1024 bits"):
-        judge(keys(json.loads(RSAAlgorithm.to_jwk(key.public_key())))).judge(signed, NOW_S * 1000)
+        judge(keys(json.loads(RSAAlgorithm.to_jwk(key.public_key())))).validate(signed, NOW_S * 1000)

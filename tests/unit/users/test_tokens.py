@@ -16,7 +16,7 @@ from jwt.algorithms import get_default_algorithms
 
 from cluster.errors import ConfigError
 from cluster.users.document import users_from
-from cluster.users.tokens import TokenError, TokenHolder, TokenJudge, Tokens
+from cluster.users.tokens import TokenError, TokenHolder, TokenValidator, Tokens
 
 NOW_S = 1_800_000_000
 ISSUER = "https://login.city.example/realms/city"
@@ -41,9 +41,9 @@ def keys(*entries: Any) -> str:
     return json.dumps({"keys": list(entries)})
 
 
-def judge(text: str = "", **settings: Any) -> TokenJudge:
+def judge(text: str = "", **settings: Any) -> TokenValidator:
     text = text or keys(public("ES", "ES256", kid="one"))
-    return TokenJudge(Tokens(**{"issuer": ISSUER, "audience": "kittiwake", "keys": text, **settings}))
+    return TokenValidator(Tokens(**{"issuer": ISSUER, "audience": "kittiwake", "keys": text, **settings}))
 
 
 def token(name: str = "ES", algorithm: str = "ES256", kid: str | None = "one", **claims: Any) -> str:
@@ -52,7 +52,7 @@ def token(name: str = "ES", algorithm: str = "ES256", kid: str | None = "one", *
 
 
 def test_a_token_says_who_and_which_role_and_until_when() -> None:
-    assert judge().judge(token(), NOW_S * 1000) == TokenHolder("ana", ("district",), (NOW_S + 600) * 1000)
+    assert judge().validate(token(), NOW_S * 1000) == TokenHolder("ana", ("district",), (NOW_S + 600) * 1000)
 
 
 @pytest.mark.parametrize(("name", "algorithm"), [("RS", "RS256"), ("RS", "PS384"), ("ES", "ES256"), ("Ed", "EdDSA")])
@@ -62,7 +62,7 @@ def test_each_kind_of_key_works_with_and_without_names(name: str, algorithm: str
     entry = entry if named else {part: value for part, value in entry.items() if part not in ("alg", "key_ops")}
     other = public(f"{name} of others", algorithm)
     made = judge(keys(other, entry, "no key", {"kty": "RSA"}), algorithms=(algorithm,))
-    assert made.judge(token(name, algorithm, "k" if named else None), NOW_S * 1000).user == "ana"
+    assert made.validate(token(name, algorithm, "k" if named else None), NOW_S * 1000).user == "ana"
 
 
 @pytest.mark.parametrize(
@@ -84,14 +84,14 @@ def test_each_kind_of_key_works_with_and_without_names(name: str, algorithm: str
 )
 def test_what_is_wrong_with_a_token_is_said(changed: dict[str, Any], reason: str) -> None:
     with pytest.raises(TokenError, match=reason) as raised:
-        judge().judge(token(**changed), NOW_S * 1000)
+        judge().validate(token(**changed), NOW_S * 1000)
     assert not raised.value.is_over
 
 
 def test_a_token_ends_to_the_second() -> None:
-    assert judge().judge(token(), (NOW_S + 600) * 1000 - 1)
+    assert judge().validate(token(), (NOW_S + 600) * 1000 - 1)
     with pytest.raises(TokenError, match="the time of the token is over") as raised:
-        judge().judge(token(), (NOW_S + 600) * 1000)
+        judge().validate(token(), (NOW_S + 600) * 1000)
     assert raised.value.is_over
 
 
@@ -110,7 +110,7 @@ def test_the_token_does_not_choose_how_it_is_checked() -> None:
         token()[:-4] + "AAAA",
     ):
         with pytest.raises(TokenError, match="the token is not valid"):
-            made.judge(sent, NOW_S * 1000)
+            made.validate(sent, NOW_S * 1000)
 
 
 def test_whatever_comes_as_a_token_ends_in_one_error() -> None:
@@ -124,17 +124,17 @@ def test_whatever_comes_as_a_token_ends_in_one_error() -> None:
             text[place : place + rng.randint(0, 3)] = rng.choice(("", ".", "=", "A", "é", "\0", "\ud800", "eyJ", "-"))
         if "".join(text) != good:
             with pytest.raises(TokenError):
-                made.judge("".join(text), NOW_S * 1000)
+                made.validate("".join(text), NOW_S * 1000)
 
 
 def test_the_role_may_lie_deeper_and_in_a_list() -> None:
-    deep = judge(role="realm_access.roles").judge(
+    deep = judge(role="realm_access.roles").validate(
         token(realm_access={"roles": ["offline_access", "district", 7]}), NOW_S * 1000
     )
     assert deep.roles == ("offline_access", "district")
-    named = judge(role="https://city.example/role").judge(token(**{"https://city.example/role": "x"}), NOW_S * 1000)
+    named = judge(role="https://city.example/role").validate(token(**{"https://city.example/role": "x"}), NOW_S * 1000)
     assert named.roles == ("x",)
-    assert judge(role="none.at.all").judge(token(), NOW_S * 1000).roles == ()
+    assert judge(role="none.at.all").validate(token(), NOW_S * 1000).roles == ()
 
 
 @pytest.mark.parametrize(
@@ -174,4 +174,4 @@ def test_a_damaged_key_is_skipped_whatever_the_library_raises(monkeypatch):
     monkeypatch.setattr(jwt, "PyJWK", strict)
     good = public("ES", "ES256", kid="one")
     made = judge(keys(good | {"kid": "damaged"}, good | {"x": 5}, good | {"x": good["y"]}, good))
-    assert made.judge(token(), NOW_S * 1000).user == "ana"
+    assert made.validate(token(), NOW_S * 1000).user == "ana"
