@@ -105,9 +105,7 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
     if notification is not None and subscription["number"] in notification["numbers"]:
         found = _on_its_way(subscriber, notification)
         if not matches or not permitted:
-            return Verdict(
-                found.code, f"{found.detail}; the filter was another one then, or the attributes are not what it had"
-            )
+            return Verdict(found.code, f"{found.detail}; the filter has changed since, or the given attributes differ")
         return found
     if not matches:
         return Verdict("not_matching", "the filter does not hold for it")
@@ -118,11 +116,11 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
     if taken_us is not None and asked_us is not None and taken_us < asked_us:
         seconds = (asked_us - taken_us) / 1e6
         return Verdict(
-            "before_subscription", f"taken in {seconds:.3f} s before the client asked for it, or for its present filter"
+            "before_subscription", f"accepted {seconds:.3f} s before the client asked for it, or for its present filter"
         )
     if taken_us is not None and taken_us < subscription.get("context_us", 0):
         seconds = (subscription["context_us"] - taken_us) / 1e6
-        return Verdict("before_subscription", f"taken in {seconds:.3f} s before the client set its present context")
+        return Verdict("before_subscription", f"accepted {seconds:.3f} s before the client set its present context")
     if notification is not None:
         return Verdict(
             "not_seen",
@@ -136,7 +134,7 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
         return Verdict("under_way", f"acknowledged up to {publisher['acknowledged']} so far")
     if not subscription["confirmed"]:
         return Verdict("before_subscription", "the subscription is not in force yet")
-    return Verdict("not_seen", "older than what is remembered, or its publisher or the session has begun anew since")
+    return Verdict("not_seen", "too old to be on record, or its publisher or the session has restarted since")
 
 
 def _on_its_way(subscriber: Document, notification: Document) -> Verdict:

@@ -116,7 +116,7 @@ class Lines:
                     for part in parts:
                         plain = self._plain(part, path)
                         if not isinstance(plain, dict):
-                            raise ConfigError(f"{self.source}:{line}: << takes in a mapping, or a list of them")
+                            raise ConfigError(f"{self.source}:{line}: << needs a mapping, or a list of them")
                         merged = {**plain, **merged}
                     continue
                 if not isinstance(key, yaml.ScalarNode):

@@ -225,7 +225,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         if not 1 <= first_sequence < 1 << 62:
             raise ConfigError(f"first_sequence is {first_sequence}, it must be from 1 to 2**62 - 1")
         if not connectors:
-            raise ConfigError("connectors is empty, there is no way to the cluster")
+            raise ConfigError("connectors is empty; at least one is required")
         if instance is None:
             instance = secrets.randbits(63)
         session = Durable(expires or 0, max_deliver or 0, manual_ack) if durable else None

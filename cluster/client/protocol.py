@@ -255,9 +255,9 @@ class ClientProtocol:
         except CodecError as error:
             self.state = "ended"
             if greeting:
-                reason = f"what answers there is not a connection point of version {VERSION}: {error}"
+                reason = f"the peer is not a connection point of version {VERSION}: {error}"
             else:
-                reason = f"the broker sent what is not valid: {error}"
+                reason = f"the broker sent data that is not valid: {error}"
             # Retry after corruption, but not if the peer never spoke this protocol.
             outcomes.append(Ended(CodecError.code, reason, reconnect=not greeting))
         return outcomes
@@ -310,7 +310,7 @@ class ClientProtocol:
         elif isinstance(frame, TokenRenewed):
             outcomes.append(frame)
         else:
-            raise CodecError(f"{type(frame).__name__} came where it is not due")
+            raise CodecError(f"{type(frame).__name__} was not expected")
 
     def _bye(self, bye: Bye) -> Ended:
         """Handle Bye: decide whether to reconnect, and add a hint to the reason where one helps."""
@@ -348,7 +348,7 @@ class ClientProtocol:
         positions = self.delivery.positions
         if positions is None or not welcome.resumed or welcome.session != self._session:
             if positions is not None:
-                positions.over = SessionError("the durable session has ended, and what it was owed with it")
+                positions.over = SessionError("the durable session has ended, and its queued notifications are lost")
             changed = positions.changed if positions is not None else self.positions_changed
             self.durable_inboxes.session_began(Positions(manual=self.durable.manual, changed=changed))
             self._session = welcome.session

@@ -85,7 +85,7 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
     if error.verify_code in _UNKNOWN_AUTHORITY:
         hint = "; `ca` names the file of an authority that is to be trusted"
     elif error.verify_code in _OTHER_NAME:
-        hint = "; `server_name` says whose certificate it has to be"
+        hint = "; `server_name` sets the name that the certificate must have"
     elif error.verify_code in _NOT_STRICT:
         hint = (
             "; Python 3.13 and later check certificates strictly: an authority needs the extension "

@@ -28,12 +28,13 @@ _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-
 
 
 class Hook(Settings, frozen=True, omit_defaults=True):
-    """A service that is asked for names that do not stand in this file.
+    """An HTTP service that authenticates users who are not listed in the users file.
 
-    url: Gets a POST with the name, the secret, the client id and the address; `https://`, or on this machine `http://`.
-    ca: A file with the certificates of the authorities that the service's certificate is from, relative to this file;
-        null for those that the machine trusts.
-    token: Sent with each question, as `Authorization: Bearer`; null for none.
+    url: Receives a POST with the user name, password, client id and address. It must be `https://`, or `http://` on
+    loopback.
+    ca: A file with the CA certificates for verifying the service, relative to the users file. null uses the system's
+    trust store.
+    token: A bearer token sent with each request (`Authorization: Bearer`), or null for none.
     """
 
     url: str
@@ -68,14 +69,14 @@ def check_hook(hook: Hook) -> None:
     except ValueError as error:
         raise ConfigError(f"url: {error}") from error
     if parts.scheme not in ("http", "https") or not host:
-        raise ConfigError(f"url: {hook.url!r} is no address such as https://directory.city.example/login")
+        raise ConfigError(f"url: {hook.url!r} is not a URL such as https://directory.city.example/login")
     if parts.scheme == "http" and not is_loopback(host):
         raise ConfigError(f"url: the secrets of users would go to {host} in clear; use https")
     if parts.username is not None or parts.fragment:
         raise ConfigError("url: it has a user or a fragment; a secret for the service goes into `token`")
     for key, text in (("url", hook.url), ("token", hook.token or "")):
         if not text.isascii() or not text.isprintable() or " " in text:
-            raise ConfigError(f"{key}: it has a character that cannot stand in a request")
+            raise ConfigError(f"{key}: it has a character that is not allowed in a request")
     if hook.ca is not None and not certificates_in(hook.ca):
         raise DamagedFileError("ca: the file has no certificate in PEM")
 

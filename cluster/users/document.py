@@ -31,7 +31,7 @@ from cluster.users import template
 from cluster.users.directory import Hook, check_hook
 from cluster.users.named_files import DamagedFileError, NamedFiles
 from cluster.users.secrets import parse_secret
-from cluster.users.tokens import TokenValidator, Tokens
+from cluster.users.tokens import Tokens, TokenValidator
 from cluster.yaml_lines import Lines
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
@@ -196,7 +196,7 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
         mistakes.append(f"{source}:1: nobody could log in; `kittiwake user add NAME --role ROLE` adds a user")
     if mistakes:
         more = len(mistakes) - ERRORS_SHOWN
-        raise ConfigError("\n".join([*mistakes[:ERRORS_SHOWN], *([f"and {more} mistakes more"] if more > 0 else [])]))
+        raise ConfigError("\n".join([*mistakes[:ERRORS_SHOWN], *([f"and {more} more errors"] if more > 0 else [])]))
     tokens, hook, named = file.tokens, file.hook, named or NamedFiles()
     if tokens is not None:
         tokens = _with_file(tokens, ("tokens", "keys"), tokens.issuer, TokenValidator, folder, lines, named)
@@ -284,7 +284,7 @@ def _set(value: Any, lines: Lines, path: Places) -> Value:
 def _user(value: Any, lines: Lines, path: Places) -> User:
     _check_name(lines, path)
     if path[-1] in RESERVED_NAMES:
-        raise ConfigError(_located(lines, path, "the cluster itself has this name"))
+        raise ConfigError(_located(lines, path, "this name is reserved for the cluster"))
     user = settings_from(value, User, lines.source, lines, path)
     for place, text in enumerate(user.secrets):
         try:

@@ -39,7 +39,7 @@ from cluster.users.tokens import TokenError, TokenValidator
 from cluster.wire.mqtt_state import GuestLogin
 
 WRONG: Final = "the name or the secret is wrong"
-NOBODY: Final = "this cluster has users: a client says its user and password"
+NOBODY: Final = "this cluster has users: log in with a user name and password"
 CLIENT_ID_BYTES: Final = 128
 REMEMBERED_MAX: Final = 10_000
 """Maximum entries in each cache of password checks and directory responses. The oldest are evicted first."""
@@ -218,7 +218,7 @@ class Gate:
             return self._admitted(request.user, request)
         slow = tuple(secret for secret in secrets if secret.is_slow)
         if not slow:
-            return self._guessed(request, "the secret is wrong, or its time is over", now_ms)
+            return self._guessed(request, "the secret is wrong or has expired", now_ms)
         if self._remembered.get(self._mark(request)) in slow:
             return self._admitted(request.user, request)
         return PasswordCheck(request, slow)
@@ -361,7 +361,7 @@ def _is_name(name: str) -> bool:
 def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, str]:
     """Return the token validator, or None and the reason why tokens cannot be validated."""
     if document.tokens is None:
-        return None, "this cluster takes no tokens"
+        return None, "this cluster does not accept tokens"
     try:
         return TokenValidator(document.tokens), ""
     except ConfigError as error:

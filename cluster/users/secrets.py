@@ -121,7 +121,7 @@ def _moment(text: str) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise ValueError(f"until {text[:40]!r} is no moment such as 2026-12-24T21:30:00Z") from None
+        raise ValueError(f"until {text[:40]!r} is not a time such as 2026-12-24T21:30:00Z") from None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return int(moment.timestamp() * 1000)

@@ -41,9 +41,9 @@ def check(text: str) -> None:
         return
     for node, _ in walk(tree):
         if isinstance(node, StringMatch) and node.operator == "like" and USER in node.text:
-            raise FilterError(f"{USER} cannot stand in like, where _ and % mean others too; use == or starts_with")
+            raise FilterError(f"{USER} cannot be used in like, where _ and % are wildcards; use == or starts_with")
         if isinstance(node, Range) and USER in (str(node.low) + str(node.high)):
-            raise FilterError(f"{USER} cannot stand in between; use >= and <=")
+            raise FilterError(f"{USER} cannot be used in between; use >= and <=")
     somebody = filled(tree, "somebody")
     try:
         normal_form(somebody, _LIMITS)

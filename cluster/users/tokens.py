@@ -90,7 +90,7 @@ class TokenValidator:
         except (ValueError, KeyError, TypeError, RecursionError):
             entries = None
         if not isinstance(entries, list):
-            raise DamagedFileError('keys: the file is no JWKS, which is {"keys": [...]}')
+            raise DamagedFileError('keys: the file is not a JWKS of the form {"keys": [...]}')
         found = []
         for entry in entries:
             if not isinstance(entry, dict) or entry.get("use", "sig") != "sig":
@@ -115,10 +115,10 @@ class TokenValidator:
                 raise TokenError(f"the token is not valid yet, as its {name} says")
         ends_s = _seconds(claims, "exp")
         if ends_s <= now_s:
-            raise TokenError("the time of the token is over", is_over=True)
+            raise TokenError("the token has expired", is_over=True)
         user = claims.get(self._settings.user)
         if not isinstance(user, str):
-            raise TokenError(f"the token says no name: its {self._settings.user} is not text")
+            raise TokenError(f"the token has no user name: its {self._settings.user} is not text")
         words = _words(claims, self._settings.role)
         mapped = tuple(role for word, role in self._settings.roles.items() if word in words)
         return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000))
@@ -156,7 +156,7 @@ def _seconds(claims: dict[str, Any], name: str) -> float:
     """Return a timestamp claim in Unix seconds. Raises TokenError if it is not a valid time."""
     value = claims[name]
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value) or abs(value) > 1e12:
-        raise TokenError(f"the token is not valid: its {name} is no time")
+        raise TokenError(f"the token is not valid: its {name} is not a timestamp")
     return value
 
 

@@ -55,7 +55,7 @@ class Forgetful(Subscriber):
         if self.is_healing or self.world.rng.random() < 0.15:
             super().take_up()
         elif self.protocol.sets_aside and left.queue and not left.aside:
-            self.protocol._say_aside([left])
+            self.protocol._send_set_aside([left])
         self.write()
 
     @property
@@ -64,7 +64,7 @@ class Forgetful(Subscriber):
 
     def stop_reading(self) -> None:
         if self.protocol.sets_aside and self.inbox.numbers and not self.inbox.aside:
-            self.protocol._say_aside([self.inbox])
+            self.protocol._send_set_aside([self.inbox])
             self.write()
 
     def read_again(self) -> None:

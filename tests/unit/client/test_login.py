@@ -396,7 +396,7 @@ def test_a_crowd_shakes_hands_a_few_at_a_time(authority: Authority, monkeypatch:
     run(main)
 
 
-OTHER_NAME = "not valid for 'localhost'; `server_name` says whose certificate it has to be"
+OTHER_NAME = "not valid for 'localhost'; `server_name` sets the name that the certificate must have"
 
 
 @pytest.mark.parametrize(

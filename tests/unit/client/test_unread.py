@@ -303,7 +303,7 @@ def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows
     protocol.receive(notifications(1, 1, 3))
     left, inbox = protocol.delivery.left_behind, Inbox()
     assert left is not None
-    protocol._say_aside([left])
+    protocol._send_set_aside([left])
     protocol.take_up([0], inbox)
     protocol.receive(notifications(4, 4, 1))
     assert not inbox.queue, "the first three come again, and before it"

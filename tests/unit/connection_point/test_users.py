@@ -258,7 +258,7 @@ def test_operators_read_why_and_never_a_secret(edge: Edge) -> None:
     connection = edge.connect("192.0.2.7")
     out = edge.feed(edge.bytes_of(connection, greeting("pza", "hunter2")))
     assert [one for one in out if isinstance(one, Log)] == [
-        Log("login refused: user 'pza' from 192.0.2.7: the secret is wrong, or its time is over")
+        Log("login refused: user 'pza' from 192.0.2.7: the secret is wrong or has expired")
     ]
     logged = 0
     for _ in range(LINES_PER_S * 3):
@@ -322,4 +322,4 @@ def test_a_login_by_a_token_ends_with_it(edge: Edge) -> None:
     assert edge.bye(connection) == frames.Bye("expired", "the login has ended, as its token said")
     over = say(edge, greeting("", token(exp=time_s - 1, iat=time_s)))
     edge.pass_ms(REFUSED_MS)
-    assert edge.bye(over) == frames.Bye("expired", "the time of the token is over")
+    assert edge.bye(over) == frames.Bye("expired", "the token has expired")

@@ -87,7 +87,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         ),
         (
             OPERATOR + f"users: {{a: {{role: o, secrets: ['{SHA} until soon']}}}}",
-            ":2: users.a.secrets[0]: until 'soon' is no moment such as 2026-12-24T21:30:00Z",
+            ":2: users.a.secrets[0]: until 'soon' is not a time such as 2026-12-24T21:30:00Z",
         ),
         (
             OPERATOR + "users:\n  a: {role: o, certificate: g}\n  b: {role: o, certificate: g}",
@@ -109,7 +109,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         ),
         (
             """roles: {r: {publish: 's between "a" and "{user}"'}}""",
-            ":1: roles.r.publish: neither all, none nor a filter: {user} cannot stand in between; use >= and <=",
+            ":1: roles.r.publish: neither all, none nor a filter: {user} cannot be used in between; use >= and <=",
         ),
         (
             f"roles: {{r: {{receive: {' or '.join(f'a{n} == 1' for n in range(17))}}}}}",
@@ -139,7 +139,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
             (OPERATOR + f"users: {{'{name}': {{role: o, certificate: c}}}}", f":2: users.{name}: {reason}")
             for names, reason in (
                 (("a/b", "a b", "#", "ñ", "x" * 65, "+", "a\\n"), "a name has 1 to 64 letters, digits, dots"),
-                (("condition", "link", "kittiwake"), "the cluster itself has this name"),
+                (("condition", "link", "kittiwake"), "this name is reserved for the cluster"),
             )
             for name in names
         ),
@@ -160,7 +160,7 @@ def test_all_mistakes_are_told_at_once() -> None:
     told = str(raised.value).splitlines()
     assert told[0].startswith("u.yaml:1: roles.r.receive: ")
     assert told[1] == "u.yaml:3: users.u0.role: no role 'none'"
-    assert told[-1] == "and 41 mistakes more"
+    assert told[-1] == "and 41 more errors"
 
 
 def test_a_file_that_cannot_be_read_or_that_others_can_read(tmp_path: Path) -> None:

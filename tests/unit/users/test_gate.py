@@ -66,10 +66,10 @@ def test_a_secret_lets_its_user_in() -> None:
 def test_every_wrong_login_is_refused_with_one_text() -> None:
     made = gate()
     assert wrong(made.login(request("nobody", "made"), NOW)) == "no such user"
-    assert wrong(made.login(request("pza", "wrong"), NOW)) == "the secret is wrong, or its time is over"
+    assert wrong(made.login(request("pza", "wrong"), NOW)) == "the secret is wrong or has expired"
     assert wrong(made.login(request("away", "made"), NOW)) == "the user is disabled"
     assert wrong(made.login(request("pza", ""), NOW)) == "no password, and the certificate ''"
-    assert wrong(made.login(request("gateway", "made"), NOW)) == "the secret is wrong, or its time is over"
+    assert wrong(made.login(request("gateway", "made"), NOW)) == "the secret is wrong or has expired"
     check = made.login(request("maria", "wrong"), NOW)
     assert isinstance(check, PasswordCheck)
     assert wrong(made.checked(check, check.run(), NOW)) == "the password is wrong"
@@ -147,7 +147,7 @@ def test_a_client_id_belongs_to_the_user_whose_name_it_begins_with() -> None:
 def test_who_guesses_is_no_longer_listened_to_and_others_are() -> None:
     made = gate()
     for number in range(budgets.FAILURES):
-        assert wrong(made.login(request("pza", f"guess {number}"), NOW)) == "the secret is wrong, or its time is over"
+        assert wrong(made.login(request("pza", f"guess {number}"), NOW)) == "the secret is wrong or has expired"
     assert wrong(made.login(request("pza", "made"), NOW)) == "too many failed logins from its address"
     assert isinstance(made.login(request("pza", "made", address="192.0.2.2"), NOW), LoggedIn)
     assert isinstance(made.login(request("maria", "made too"), NOW), LoggedIn)

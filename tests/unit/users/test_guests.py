@@ -17,7 +17,7 @@ from cluster.users.document import Role, User, UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE, with_user
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest
 from cluster.users.secrets import stored_secret
-from cluster.users.tokens import TokenValidator, Tokens
+from cluster.users.tokens import Tokens, TokenValidator
 from cluster.wire.frames import Define
 from tests.unit.users.test_gate import request, wrong
 from tests.unit.users.test_tokens import ISSUER, NOW_S, keys, public, token
@@ -95,7 +95,7 @@ def test_clients_behind_one_address_do_not_lock_each_other_out_by_their_tokens()
 def test_a_token_whose_time_is_over_is_told_so() -> None:
     found = gate().login(request("", token()), NOW + 600_000)
     assert isinstance(found, LoginRefused)
-    assert (found.code, found.reason) == ("expired", "the time of the token is over")
+    assert (found.code, found.reason) == ("expired", "the token has expired")
 
 
 def asked(made: Gate, who: LoginRequest, now_ms: int = NOW) -> DirectoryCheck:
@@ -106,9 +106,9 @@ def asked(made: Gate, who: LoginRequest, now_ms: int = NOW) -> DirectoryCheck:
 
 def test_the_directory_is_asked_for_names_that_the_file_does_not_have() -> None:
     made = gate()
-    assert wrong(made.login(request("boss", "wrong"), NOW)) == "the secret is wrong, or its time is over"
+    assert wrong(made.login(request("boss", "wrong"), NOW)) == "the secret is wrong or has expired"
     assert wrong(made.login(request("gone", "x"), NOW)) == "the user is disabled"
-    assert wrong(made.login(request("eva", "x"), NOW)) == "the secret is wrong, or its time is over"
+    assert wrong(made.login(request("eva", "x"), NOW)) == "the secret is wrong or has expired"
     assert wrong(made.login(request("a/b", "x"), NOW)) == "no such user"
     check = asked(made, request("luis", "x"))
     found = made.checked(check, DirectoryAnswer("district", 60), NOW)
@@ -193,15 +193,15 @@ def test_the_answers_of_a_directory() -> None:
 @pytest.mark.parametrize(
     ("text", "mistake"),
     [
-        ("url: ftp://city.example/", "url: 'ftp://city.example/' is no address such as https://"),
-        ("url: directory", "url: 'directory' is no address"),
+        ("url: ftp://city.example/", "url: 'ftp://city.example/' is not a URL such as https://"),
+        ("url: directory", "url: 'directory' is not a URL"),
         (
             "url: http://directory.city.example/",
             "url: the secrets of users would go to directory.city.example",
         ),
         ("url: https://a:b@city.example/", "url: it has a user or a fragment"),
         ("url: https://city.example:x/", "url: Port could not be cast"),
-        ("url: https://city.example/é", "url: it has a character that cannot stand in a request"),
+        ("url: https://city.example/é", "url: it has a character that is not allowed in a request"),
         ('url: https://city.example/\n  token: "a\\r\\nb"', "token: it has a character that cannot stand"),
         ("url: https://city.example/\n  ca: none.pem", "ca: none.pem: No such file or directory"),
         ("url: https://city.example/\n  ca: empty.pem", "ca: the file has no certificate in PEM"),

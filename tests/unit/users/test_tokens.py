@@ -16,7 +16,7 @@ from jwt.algorithms import get_default_algorithms
 
 from cluster.errors import ConfigError
 from cluster.users.document import users_from
-from cluster.users.tokens import TokenError, TokenHolder, TokenValidator, Tokens
+from cluster.users.tokens import TokenError, TokenHolder, Tokens, TokenValidator
 
 NOW_S = 1_800_000_000
 ISSUER = "https://login.city.example/realms/city"
@@ -73,9 +73,9 @@ def test_each_kind_of_key_works_with_and_without_names(name: str, algorithm: str
         ({"aud": "another broker"}, "Audience doesn't match"),
         ({"aud": None}, 'missing the "aud" claim'),
         ({"exp": None}, 'missing the "exp" claim'),
-        ({"exp": "soon"}, "its exp is no time"),
-        ({"exp": float("inf")}, "its exp is no time"),
-        ({"exp": True}, "its exp is no time"),
+        ({"exp": "soon"}, "its exp is not a timestamp"),
+        ({"exp": float("inf")}, "its exp is not a timestamp"),
+        ({"exp": True}, "its exp is not a timestamp"),
         ({"iat": NOW_S + 60}, "not valid yet, as its iat says"),
         ({"nbf": NOW_S + 60}, "not valid yet, as its nbf says"),
         ({"sub": None}, "its sub is not text"),
@@ -90,7 +90,7 @@ def test_what_is_wrong_with_a_token_is_said(changed: dict[str, Any], reason: str
 
 def test_a_token_ends_to_the_second() -> None:
     assert judge().validate(token(), (NOW_S + 600) * 1000 - 1)
-    with pytest.raises(TokenError, match="the time of the token is over") as raised:
+    with pytest.raises(TokenError, match="the token has expired") as raised:
         judge().validate(token(), (NOW_S + 600) * 1000)
     assert raised.value.is_over
 
@@ -140,7 +140,7 @@ def test_the_role_may_lie_deeper_and_in_a_list() -> None:
 @pytest.mark.parametrize(
     ("text", "algorithms", "mistake"),
     [
-        ("", "[RS256]", 'keys: the file is no JWKS, which is {"keys": [...]}'),
+        ("", "[RS256]", 'keys: the file is not a JWKS of the form {"keys": [...]}'),
         ('{"keys": 5}', "[RS256]", "keys: the file is no JWKS"),
         (keys(), "[RS256]", "keys: none of them is a public key for RS256"),
         (keys({"kty": "oct", "k": "c2VjcmV0"}), "[RS256]", "keys: none of them is a public key for RS256"),

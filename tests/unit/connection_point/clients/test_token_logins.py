@@ -127,7 +127,7 @@ def test_a_new_token_extends_the_login_and_brings_its_role(edge):
     [
         ({"sub": "eva"}, "the new token is that of 'eva', not of 'ana'"),
         ({"aud": "other"}, "the name or the secret is wrong"),
-        ({"seconds": -1}, "the time of the token is over"),
+        ({"seconds": -1}, "the token has expired"),
         ({"more": "x" * 9000}, "the token is too long"),
     ],
 )
