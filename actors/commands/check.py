@@ -107,7 +107,7 @@ def _is_small(reading: Publication) -> bool:
 
 def _refusal(reading: Publication) -> str:
     """Return why a cluster with default limits would reject the reading, or "" if it would accept it."""
-    from cluster.client.attributes import AttributePacker  # slow to import, and rarely needed
+    from cluster.client.core.attributes import AttributePacker  # slow to import, and rarely needed
 
     try:
         AttributePacker().pack(reading)

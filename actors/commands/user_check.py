@@ -11,7 +11,7 @@ from actors.commands import user_change
 from actors.commands.context import filter_in_any_context
 from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.running import run
-from cluster.client.attributes import AttributePacker, Limits
+from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription

@@ -13,7 +13,7 @@ from actors.commands.context import context_option, filter_in_context
 from actors.commands.failures import show_filter_error
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
-from cluster.client.attributes import AttributePacker, Limits
+from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import Explanation

@@ -32,7 +32,6 @@ Networking:
 from __future__ import annotations
 
 from cluster.client.address import Connector
-from cluster.client.attributes import Limits, Value
 from cluster.client.blocking import (
     BlockingClient,
     BlockingStream,
@@ -41,8 +40,9 @@ from cluster.client.blocking import (
     connect_sync,
 )
 from cluster.client.client import Client, connect
+from cluster.client.core.attributes import Limits, Value
+from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
-from cluster.client.notification import Notification
 from cluster.client.publisher import Acknowledge
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath

@@ -19,11 +19,11 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from cluster.client.address import DEFAULT_URL, Connector
-from cluster.client.attributes import AttributePacker, Limits, Value
 from cluster.client.client import Client, Leftover, connect
+from cluster.client.core.attributes import AttributePacker, Limits, Value
+from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
 from cluster.client.loop_thread import Crossing, LoopThread, closed
-from cluster.client.notification import Notification
 from cluster.client.publisher import Acknowledge
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup

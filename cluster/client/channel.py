@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 
+from cluster.client.core.protocol import ClientProtocol
+from cluster.client.core.publishing import CHUNK_BYTES_MAX, Offer
+from cluster.client.core.requests import Request
 from cluster.client.link import Link
-from cluster.client.protocol import ClientProtocol
-from cluster.client.publishing import CHUNK_BYTES_MAX, Offer
-from cluster.client.requests import Request
 from cluster.errors import ConnectionLostError, KittiwakeError
 
 

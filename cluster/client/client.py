@@ -26,9 +26,10 @@ from cluster.client.address import (
     tls_ways,
     whole_url,
 )
-from cluster.client.attributes import AttributePacker, Limits
 from cluster.client.channel import Channel
 from cluster.client.connection import Callbacks, ClientConnection
+from cluster.client.core.attributes import AttributePacker, Limits
+from cluster.client.core.protocol import ClientProtocol, Durable, publication_limits
 from cluster.client.credentials import (
     PASSWORD_VARIABLE,
     Credentials,
@@ -38,7 +39,6 @@ from cluster.client.credentials import (
 )
 from cluster.client.definer import DefiningClient
 from cluster.client.notices import Notices
-from cluster.client.protocol import ClientProtocol, Durable, publication_limits
 from cluster.client.publisher import PublishingClient
 from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls

@@ -27,13 +27,13 @@ from cluster.client.address import (
     trouble_of,
 )
 from cluster.client.channel import Channel
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
+from cluster.client.core.publishing import Offer
+from cluster.client.core.requests import Request
 from cluster.client.credentials import Credentials
-from cluster.client.inbox import Inbox
 from cluster.client.link import Link
 from cluster.client.notices import Notices
-from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
-from cluster.client.publishing import Offer
-from cluster.client.requests import Request
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.wire.frames import TokenRenewed, Welcome

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, TypeVar
 
-from cluster.client.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX
+from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX
 from cluster.errors import ConnectionLostError
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
-from cluster.client.inbox import Inbox
-from cluster.client.protocol import ClientProtocol
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.protocol import ClientProtocol
 
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 
 from cluster.client.channel import Channel
-from cluster.client.publishing import Offer
+from cluster.client.core.publishing import Offer
 from cluster.errors import OverloadedError, RejectedError
 from cluster.wire.frames import OVERLOADED
 

@@ -12,10 +12,10 @@ import time
 from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from typing import Any, Literal
 
-from cluster.client.attributes import AttributePacker
 from cluster.client.channel import Channel
+from cluster.client.core.attributes import AttributePacker
+from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
 from cluster.client.progress import Progress, rejected
-from cluster.client.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
 from cluster.duration import Duration, seconds_of
 from cluster.errors import RefusedError
 from cluster.wire.frames import (

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Literal
 from msgspec.structs import replace
 
 from cluster.client.channel import Channel, copy_error
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
+from cluster.client.core.requests import Request
 from cluster.client.filters import THEN, filter_text, has_names, split_rule
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification
-from cluster.client.requests import Request
 from cluster.errors import KittiwakeError, RefusedError
 
 if TYPE_CHECKING:

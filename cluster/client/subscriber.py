@@ -10,12 +10,12 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from cluster.client.attributes import Value
 from cluster.client.channel import Channel, copy_error
+from cluster.client.core.attributes import Value
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.requests import Request
 from cluster.client.filters import filter_text, has_names, has_shared_rule, split_rule
-from cluster.client.inbox import Inbox
 from cluster.client.notices import Notices
-from cluster.client.requests import Request
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError

@@ -32,10 +32,10 @@ import msgpack
 import msgspec
 import pytest
 
-from cluster.client.inbox import Inbox
-from cluster.client.outcomes import Ended, Moving
-from cluster.client.protocol import ClientProtocol, Durable
-from cluster.client.publishing import Offer
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.outcomes import Ended, Moving
+from cluster.client.core.protocol import ClientProtocol, Durable
+from cluster.client.core.publishing import Offer
 from cluster.config import Config, Layers, Timing, Transitions
 from cluster.connection_point import machine as connection_point
 from cluster.connection_point.delivery.run_tokens import RunTokens

@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 import pytest
 
-from cluster.client.outcomes import Outcome
-from cluster.client.protocol import ClientProtocol
-from cluster.client.requests import Request
+from cluster.client.core.outcomes import Outcome
+from cluster.client.core.protocol import ClientProtocol
+from cluster.client.core.requests import Request
 from tests.properties import test_durable_world
 from tests.properties.test_durable_world import Subscriber, World
 from tests.selection import seeds

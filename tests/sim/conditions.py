@@ -13,7 +13,7 @@ from itertools import pairwise
 
 import msgspec
 
-from cluster.client.requests import Request
+from cluster.client.core.requests import Request
 from cluster.messages import OperatorRequest
 from cluster.wire.frames import Define
 from cluster.wire.results import PUBLISHER_PREFIX

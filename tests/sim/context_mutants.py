@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
-from cluster.client.requests import Requests
-from cluster.client.served import ServedInContext
+from cluster.client.core.requests import Requests
+from cluster.client.core.served import ServedInContext
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.subscribing.context import filters, switching
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from cluster.client.delivery import Delivery
+from cluster.client.core.delivery import Delivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.rules.fold_resumption import FoldResumption

@@ -16,10 +16,10 @@ import random
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification
-from cluster.client.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
-from cluster.client.requests import Request
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
+from cluster.client.core.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
+from cluster.client.core.requests import Request
 from cluster.connection_point.journal import Took
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader

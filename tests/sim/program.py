@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Protocol
 
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification
-from cluster.client.outcomes import Ended, Moving, Opened, Outcome, Restored
-from cluster.client.protocol import ClientProtocol, Durable
-from cluster.client.publishing import Offer
-from cluster.client.requests import Request
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
+from cluster.client.core.outcomes import Ended, Moving, Opened, Outcome, Restored
+from cluster.client.core.protocol import ClientProtocol, Durable
+from cluster.client.core.publishing import Offer
+from cluster.client.core.requests import Request
 from cluster.wire.codec import FrameReader, decode_server_frame
 from cluster.wire.columns import UINT32, unpack
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Notify

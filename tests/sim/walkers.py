@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from string import Template
 from typing import Any
 
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification
-from cluster.client.requests import Request
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
+from cluster.client.core.requests import Request
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from tests.sim.checker import is_true
 from tests.sim.client import NEVER, Publication, Session, require

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from cluster import connect_sync, parse
-from cluster.client import requests as requests_module
-from cluster.client.delivery import Delivery
-from cluster.client.move import FormerSession
-from cluster.client.requests import Requests
+from cluster.client.core import requests as requests_module
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.move import FormerSession
+from cluster.client.core.requests import Requests
 from cluster.errors import ConnectionLostError, RefusedError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.readings import CityGenerator, MadridYear, ReadingsError, ReadingsReport

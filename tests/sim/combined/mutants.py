@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 from unittest.mock import patch
 
-from cluster.client.positions import Positions
+from cluster.client.core.positions import Positions
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.mqtt.connection import MqttConnection
 from cluster.mqtt.publishing import Publishing

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from cluster.client.address import parse_url
-from cluster.client.attributes import AttributePacker, Limits
+from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.errors import ConfigError, RejectedError
 
 

@@ -11,11 +11,11 @@ import pytest
 
 from cluster import Client, ConnectionLostError, Notification, connect, parse
 from cluster.client.address import parse_url
-from cluster.client.columns import split
 from cluster.client.connection import NAMED_KEPT
-from cluster.client.delivery import Delivery
-from cluster.client.inbox import Inbox
-from cluster.client.move import FormerSession
+from cluster.client.core.columns import split
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.move import FormerSession
 from cluster.config import Config, Layers, Transitions
 from cluster.errors import CodecError
 from cluster.testing import LocalCluster

@@ -10,14 +10,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.client import requests as requests_module
-from cluster.client.delivery import Delivery
-from cluster.client.inbox import Inbox
-from cluster.client.outcomes import Arrived, Ended, Opened
-from cluster.client.positions import Positions
-from cluster.client.protocol import ClientProtocol, Durable, publication_limits
-from cluster.client.publishing import Offer, Publishing
-from cluster.client.requests import Request, Requests
+from cluster.client.core import requests as requests_module
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.outcomes import Arrived, Ended, Opened
+from cluster.client.core.positions import Positions
+from cluster.client.core.protocol import ClientProtocol, Durable, publication_limits
+from cluster.client.core.publishing import Offer, Publishing
+from cluster.client.core.requests import Request, Requests
 from cluster.errors import CodecError, FilterError, PolicyError, RefusedError
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_client_frame, encode_frame

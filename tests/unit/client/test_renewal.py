@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from cluster.client import Client, connection
-from cluster.client.protocol import LOGIN_RETRIES
+from cluster.client.core.protocol import LOGIN_RETRIES
 from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster, local_cluster
 from cluster.wire import frames

@@ -11,14 +11,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.client import Subscription, subscriber, unread
-from cluster.client.delivery import KEPT_WINDOWS, Delivery
-from cluster.client.durable import DurableInboxes
-from cluster.client.inbox import Inbox
-from cluster.client.positions import Positions
-from cluster.client.protocol import ClientProtocol
-from cluster.client.protocol import Durable as DurableClient
-from cluster.client.requests import Request
+from cluster.client import Subscription, subscriber
+from cluster.client.core import unread
+from cluster.client.core.delivery import KEPT_WINDOWS, Delivery
+from cluster.client.core.durable import DurableInboxes
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.positions import Positions
+from cluster.client.core.protocol import ClientProtocol
+from cluster.client.core.protocol import Durable as DurableClient
+from cluster.client.core.requests import Request
 from cluster.config import Config, Durable, Flow
 from cluster.errors import ConfigError
 from cluster.testing import LocalCluster

@@ -8,7 +8,7 @@ import random
 import msgspec
 import pytest
 
-from cluster.client.attributes import AttributePacker
+from cluster.client.core.attributes import AttributePacker
 from cluster.errors import ConfigError
 from cluster.mqtt.payloads import PayloadReader, PayloadRule, message_of
 

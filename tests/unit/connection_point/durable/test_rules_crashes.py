@@ -11,9 +11,9 @@ import os
 import msgspec
 import pytest
 
-from cluster.client.inbox import Inbox
-from cluster.client.protocol import ClientProtocol, Durable
-from cluster.client.publishing import Offer
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.protocol import ClientProtocol, Durable
+from cluster.client.core.publishing import Offer
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, ClientBytes, ClientConnected, OperatorRequest, Tick
 from cluster.testing.assembly import Assembly
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED

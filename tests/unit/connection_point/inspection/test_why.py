@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from cluster.client import Client
-from cluster.client.attributes import AttributePacker
+from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config, Flow, Layers
 from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
 from cluster.connection_point.delivery.queue.recent import CHUNK_BYTES, FRAMES, Recent

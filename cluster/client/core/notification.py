@@ -6,8 +6,8 @@ import struct
 
 import msgspec
 
-from cluster.client.attributes import Value
-from cluster.client.positions import Positions
+from cluster.client.core.attributes import Value
+from cluster.client.core.positions import Positions
 from cluster.errors import SessionError
 from cluster.wire.codec import decode
 from cluster.wire.content import CONTENT, Content, has_content, take_content

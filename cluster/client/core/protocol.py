@@ -27,16 +27,16 @@ from typing import Literal
 
 import msgspec
 
-from cluster.client.attributes import Limits
-from cluster.client.delivery import Delivery
-from cluster.client.durable import DurableInboxes
-from cluster.client.inbox import Inbox
-from cluster.client.move import FormerSession
-from cluster.client.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
-from cluster.client.positions import Positions
-from cluster.client.publishing import FRAME_OVERHEAD, Offer, Publishing
-from cluster.client.requests import Request, Requests
-from cluster.client.unread import Unread
+from cluster.client.core.attributes import Limits
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.durable import DurableInboxes
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.move import FormerSession
+from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
+from cluster.client.core.positions import Positions
+from cluster.client.core.publishing import FRAME_OVERHEAD, Offer, Publishing
+from cluster.client.core.requests import Request, Requests
+from cluster.client.core.unread import Unread
 from cluster.errors import CodecError, ConnectionLostError, RefusedError, SessionError
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import (

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterable
 
-from cluster.client.delivery import Delivery
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification
-from cluster.client.positions import Positions
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
+from cluster.client.core.positions import Positions
 
 
 class DurableInboxes:

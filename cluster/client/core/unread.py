@@ -20,8 +20,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cluster.client.delivery import Delivery
-from cluster.client.inbox import Inbox
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.inbox import Inbox
 from cluster.language.queue_policy import DISCONNECT
 
 LOOK_S = 0.1

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from cluster.client.inbox import Inbox
-from cluster.client.publishing import Offer
-from cluster.client.requests import Request
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.publishing import Offer
+from cluster.client.core.requests import Request
 from cluster.wire.frames import TokenRenewed, Welcome
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from cluster.client.notification import Notification
+from cluster.client.core.notification import Notification
 from cluster.errors import KittiwakeError, PolicyError
 from cluster.language.queue_policy import BLOCK, DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY, policy_of
 

@@ -22,9 +22,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cluster.client.columns import Key, ReceivedNotification, split
-from cluster.client.delivery import Delivery
-from cluster.client.inbox import Inbox
+from cluster.client.core.columns import Key, ReceivedNotification, split
+from cluster.client.core.delivery import Delivery
+from cluster.client.core.inbox import Inbox
 from cluster.errors import CodecError
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import (

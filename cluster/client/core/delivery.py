@@ -30,11 +30,11 @@ from itertools import repeat
 
 import msgspec
 
-from cluster.client.columns import Run, columns_of, split, without
-from cluster.client.inbox import Inbox
-from cluster.client.notification import Notification, decode_numbers
-from cluster.client.positions import Positions
-from cluster.client.served import Served, ServedInContext
+from cluster.client.core.columns import Run, columns_of, split, without
+from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification, decode_numbers
+from cluster.client.core.positions import Positions
+from cluster.client.core.served import Served, ServedInContext
 from cluster.errors import CodecError, KittiwakeError, RefusedError
 from cluster.wire.codec import decode
 from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyValid

@@ -1,0 +1,17 @@
+"""The client's side of the protocol, without sockets, clocks or tasks.
+
+protocol       the state machine: bytes in, outcomes and bytes out
+outcomes       the events that it returns
+publishing     sequence numbers, the publish window and retransmission
+attributes     validation and encoding of a publication
+requests       subscriptions and pending requests, restored after a reconnect
+delivery       dispatch of notifications to inboxes, and receive credit
+notification   the notification object that applications receive
+inbox          the queue of one stream
+columns        decoding of Notify frames
+positions      acknowledgements in a durable session
+durable        moving durable notifications between inboxes and back to the broker
+served         deduplication of retained publications
+unread         detection of streams that are not being read
+move           draining the old connection during a migration
+"""
