@@ -12,6 +12,7 @@ import ast
 import subprocess
 import sys
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -317,21 +318,21 @@ def test_packages_have_no_cycles() -> None:
         for target in imports(name, at_import=True):
             if target in MODULES and target not in PACKAGES and unit(target) != unit(name):
                 edges.setdefault(unit(name), set()).add(unit(target))
-    done: set[str] = set()
-    path: list[str] = []
+    assert not find_cycle(edges)
 
-    def visit(node: str) -> None:
-        assert node not in path, " -> ".join([*path[path.index(node) :], node])
-        if node in done:
-            return
-        path.append(node)
-        for target in sorted(edges.get(node, ())):
-            visit(target)
-        path.pop()
-        done.add(node)
 
-    for node in sorted(edges):
-        visit(node)
+def test_modules_have_no_cycles() -> None:
+    """Imports under TYPE_CHECKING and inside functions count too: they hide a cycle without removing it."""
+    assert not find_cycle({name: set(imports(name)) & MODULES.keys() for name in MODULES})
+
+
+def find_cycle(edges: dict[str, set[str]]) -> str:
+    """Return one cycle of the graph as `a -> b -> a`, or "" if there is none."""
+    try:
+        TopologicalSorter(edges).prepare()
+    except CycleError as error:
+        return " -> ".join(reversed(error.args[1]))
+    return ""
 
 
 def test_the_map_shows_who_imports_from_whom() -> None:
