@@ -26,7 +26,9 @@ Networking:
     tls              TLS contexts
     credentials      the user name and password
 
-`core/` implements the protocol without I/O.
+Below these:
+
+    core/            the protocol's state machines, without I/O
 """
 
 from __future__ import annotations

@@ -180,7 +180,7 @@ def test_what_is_valid_and_nobody_reads_is_not_lost(caplog: pytest.LogCaptureFix
 
     run(main())
     (told,) = caplog.messages
-    assert "64 wait on the cluster's disk once it has been given all that is valid" in told
+    assert "64 wait on the cluster's disk once its retained publications have arrived" in told
 
 
 def test_it_moves_with_its_session(caplog: pytest.LogCaptureFixture) -> None:

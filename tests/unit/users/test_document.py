@@ -105,7 +105,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         ),
         (
             """roles: {r: {publish: 's like "{user}%"'}}""",
-            ":1: roles.r.publish: neither all, none nor a filter: {user} cannot stand in like, where _ and % mean",
+            ":1: roles.r.publish: neither all, none nor a filter: {user} cannot be used in like, where _ and % are",
         ),
         (
             """roles: {r: {publish: 's between "a" and "{user}"'}}""",

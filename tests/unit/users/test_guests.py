@@ -202,7 +202,7 @@ def test_the_answers_of_a_directory() -> None:
         ("url: https://a:b@city.example/", "url: it has a user or a fragment"),
         ("url: https://city.example:x/", "url: Port could not be cast"),
         ("url: https://city.example/é", "url: it has a character that is not allowed in a request"),
-        ('url: https://city.example/\n  token: "a\\r\\nb"', "token: it has a character that cannot stand"),
+        ('url: https://city.example/\n  token: "a\\r\\nb"', "token: it has a character that is not allowed"),
         ("url: https://city.example/\n  ca: none.pem", "ca: none.pem: No such file or directory"),
         ("url: https://city.example/\n  ca: empty.pem", "ca: the file has no certificate in PEM"),
         ("uri: x", "uri: no such key (did you mean url?)"),

@@ -141,7 +141,7 @@ def test_the_role_may_lie_deeper_and_in_a_list() -> None:
     ("text", "algorithms", "mistake"),
     [
         ("", "[RS256]", 'keys: the file is not a JWKS of the form {"keys": [...]}'),
-        ('{"keys": 5}', "[RS256]", "keys: the file is no JWKS"),
+        ('{"keys": 5}', "[RS256]", "keys: the file is not a JWKS"),
         (keys(), "[RS256]", "keys: none of them is a public key for RS256"),
         (keys({"kty": "oct", "k": "c2VjcmV0"}), "[RS256]", "keys: none of them is a public key for RS256"),
         (keys(), "[HS256]", "algorithms: HS256; known are RS256"),

@@ -283,7 +283,7 @@ def test_one_that_came_for_another_subscription_of_the_client() -> None:
     other = judged(ask(edge, edge.key(connection), 0, "publisher", 1), {"a": 0}, 1)
     assert other["matches"] is False
     assert other["delivery"]["code"] == "delivered"
-    assert "another one then" in other["delivery"]["detail"]
+    assert "has changed since" in other["delivery"]["detail"]
 
 
 # The coordinator -----------------------------------------------------------------------------------------------------
