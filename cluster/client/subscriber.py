@@ -56,38 +56,39 @@ class SubscribingClient:
         In a durable session, a subscription in `held` with the same filter and policy is resumed instead. Cancelling
         the call leaves no subscription behind.
 
+        The policy applies when this client is too slow and its queue (`flow.queue_messages`, `flow.queue_bytes`) fills
+        up. Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the policy that comes
+        last in this list applies:
+
+            "latest_per_key(attribute)"  queue only the newest per value of the attribute, then drop the oldest
+            "drop_oldest"                drop the oldest queued notification
+            "drop_newest"                drop the arriving notification
+            "block"                      slow down the publishers
+            "disconnect"                 close the connection; the client reconnects and misses the gap
+
+        With a stateful rule (docs/reference/rules.md), the rule's results are delivered instead of the matching
+        readings. Give one of these keywords, with the options in parentheses:
+
+            when=     a condition begins or ends (until, lasting, ended_for, silent, per)
+            silent=   readings stop or resume (expect, per)
+            top=      a reading ranks among the first in a period (by, within, distinct, per)
+            at_most=  the first readings of each period (within, per)
+            every=    the collected readings, once per period (latest, urgent)
+            only=     selected readings, such as those that changed (per)
+            show=     means, sums and counts (within, every, per)
+
+        In a durable session, the rule's state survives disconnects and crashes. Otherwise a lost connection resets it,
+        and a notification whose `what` is "restarted" follows.
+
         Args:
             filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
                 text, `$name` refers to a value set by `set_context`.
-            policy: What the broker does when this client is too slow and its queue (`flow.queue_messages`,
-                `flow.queue_bytes`) fills up:
-
-                "block"                      slow down the publishers
-                "drop_oldest"                drop the oldest queued notification
-                "drop_newest"                drop the arriving notification
-                "latest_per_key(attribute)"  queue only the newest per value of the attribute, then drop the oldest
-                "disconnect"                 close the connection; the client reconnects and misses the gap
-
-                Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the strictest
-                    policy applies, in the ascending order latest_per_key, drop_oldest, drop_newest, block, disconnect.
-                    Durable sessions support only "block" and "drop_oldest".
+            policy: The slow-consumer policy. Durable sessions support only "block" and "drop_oldest".
             initial: "valid" first delivers the matching retained publications (see `valid_for` in `publish`), in each
                 publisher's order and with `Notification.initial` set. After a reconnect, those that the subscription
                 has not yet received are delivered.
-            **rule: A stateful rule, whose results are delivered instead of the matching readings
-                (docs/reference/rules.md). Give one of these keywords, with the options in parentheses:
-
-                when=     a condition begins or ends (until, lasting, ended_for, silent, per)
-                silent=   readings stop or resume (expect, per)
-                top=      a reading ranks among the first in a period (by, within, distinct, per)
-                at_most=  the first readings of each period (within, per)
-                every=    the collected readings, once per period (latest, urgent)
-                only=     selected readings, such as those that changed (per)
-                show=     means, sums and counts (within, every, per)
-
-                With `shared=True`, all subscribers to the same filter and rule share one state and first receive its
-                    current results. In a durable session, the rule's state survives disconnects and crashes. Otherwise
-                    a lost connection resets it, and a notification whose `what` is "restarted" follows.
+            **rule: The rule's keywords. With `shared=True`, all subscribers to the same filter and rule share one state
+                and first receive its current results.
 
         Returns:
             The subscription, which is an asynchronous iterator over its notifications.
