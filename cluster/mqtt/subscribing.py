@@ -32,7 +32,7 @@ from cluster.mqtt.packets import (
     UnsubackPacket,
     UnsubscribePacket,
 )
-from cluster.mqtt.portions import Portions, portion_size
+from cluster.mqtt.parse_budget import Portions, portion_size
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS

@@ -16,7 +16,7 @@ import msgspec
 
 from cluster.access_point import AccessPoint
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.publishing.books import OUTCOMES
+from cluster.connection_point.publishing.outcomes import OUTCOMES
 from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.coordinator.records import State
 from cluster.coordinator.target import PLURALS

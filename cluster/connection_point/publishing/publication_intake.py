@@ -20,8 +20,8 @@ from functools import partial
 from cluster.config import Config
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.publishing.books import Books
 from cluster.connection_point.publishing.forwarder import Forwarder
+from cluster.connection_point.publishing.outcomes import Books
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import Refusal, Session

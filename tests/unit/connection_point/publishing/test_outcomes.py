@@ -8,7 +8,7 @@ import sys
 from typing import Any
 
 from cluster.config import Config, Layers
-from cluster.connection_point.publishing.books import Books
+from cluster.connection_point.publishing.outcomes import Books
 from cluster.language import encode_normal, parse
 from cluster.matcher.machine import Matcher
 from cluster.messages import (
