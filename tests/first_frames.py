@@ -124,7 +124,7 @@ class Strangers:
         if told:
             return told[-1].code if isinstance(told[-1], frames.Bye) else "welcome"
         connection = self._edge.machine.parts.table.connections[number]
-        return "judged" if connection.is_judged else "more"
+        return "judged" if connection.is_authenticating else "more"
 
     def check(self) -> None:
         """Raise if something else than expected came, or something of the strangers is left."""

@@ -148,7 +148,7 @@ class ClientRequests:
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
-                parts.connections.forget(connection)
+                parts.connections.remove(connection)
                 if end_session and session.durable is not None:
                     parts.durable_sessions.end(session)
                 connection.endpoint.close()

@@ -62,7 +62,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import SESSION_MASK
 
-FORGET_MS = 1000
+HOUSEKEEPING_MS = 1000
 MQTT = "mqtt"
 """`ClientConnected.protocol` of MQTT clients."""
 
@@ -207,7 +207,7 @@ class ConnectionPoint:
             parts.changes.send_again()
         parts.changes.remove_left()
         parts.receive_permissions.step()
-        if parts.detached_publishers.underway:
+        if parts.detached_publishers.in_flight:
             parts.detached_publishers.end_acknowledged()
         self._conditions.step()
         self._turns.next_round()
@@ -216,9 +216,9 @@ class ConnectionPoint:
         parts.initial_delivery.find()
         parts.notification_writer.flush()
         parts.contexts.step()
-        portion = parts.journal.take()
-        if portion is not None:
-            self._out.append(portion)
+        batch = parts.journal.take()
+        if batch is not None:
+            self._out.append(batch)
         parts.run_tokens.flush()
         self._client_names.flush(self._out)
         if parts.validity.busy:
@@ -239,10 +239,10 @@ class ConnectionPoint:
             parts.connections.begin(now_ms)
         else:
             self._clock.time_us += 1000 * (now_ms - former_ms)
-        if now_ms // FORGET_MS != former_ms // FORGET_MS:
-            parts.initial_delivery.forget_given(FORGET_MS)
+        if now_ms // HOUSEKEEPING_MS != former_ms // HOUSEKEEPING_MS:
+            parts.initial_delivery.forget_given(HOUSEKEEPING_MS)
             parts.durable_sessions.publish_wills()
-            parts.publication_intake.credit.tidy()
+            parts.publication_intake.credit.drop_idle_budgets()
             parts.filter_work.tidy()
             if not self._membership.recovering:
                 parts.resident_sessions.expire_marks(now_ms)
@@ -271,10 +271,10 @@ class ConnectionPoint:
         """Forget a connection that has ended, and its session; a durable session stays, without a connection."""
         parts = self.parts
         self._publish_will(connection)
-        self._turns.forget(connection.number)
+        self._turns.remove(connection.number)
         parts.filter_parsing.forget(connection.number)
         parts.login.left(connection)
-        parts.condition_requests.forget(connection)
+        parts.condition_requests.cancel(connection)
         session, connection.session = connection.session, None
         if session is None:
             return
@@ -286,7 +286,7 @@ class ConnectionPoint:
         if self._table.by_client_id.get(session.client_id) is session:
             del self._table.by_client_id[session.client_id]
         parts.sessions.count()
-        parts.publication_intake.forget(session)
+        parts.publication_intake.disconnected(session)
         parts.run_tokens.release(session, everything=True)
         if session.durable is not None:
             parts.durable_sessions.detach(session, session.durable)
@@ -316,7 +316,7 @@ class ConnectionPoint:
             "durable_bytes": parts.resident_sessions.usage.bytes,
             "unstored_portions": parts.journal.pending,
             "disk_full": int(parts.journal.is_disk_full),
-            "in_flight": parts.publication_intake.books.in_flight,
+            "in_flight": parts.publication_intake.outcomes.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.run_tokens.held),
             "changes_underway": len(parts.changes.underway),

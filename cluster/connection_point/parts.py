@@ -108,7 +108,7 @@ class Parts:
 
         # Connections and sessions: how they begin, move to another connection point, and end.
         connections = self.connections = Connections(
-            config, clock, table, out, counters, gate, drop_reports, publication_intake.tell, gone
+            config, clock, table, out, counters, gate, drop_reports, publication_intake.report_deferred, gone
         )
         departure = self.client_departure = ClientDeparture(clock, membership, table, out, changes, validity)
         sessions = self.sessions = Sessions(

@@ -121,7 +121,7 @@ class PeerMessages:
             case HomeFound():
                 self.go_on_reading(parts.login.home_found(message))
             case ClientBegan(client_id):
-                parts.login.forget_durable(client_id)
+                parts.login.end_durable(client_id)
             case Definitions() | StartCondition():
                 self._conditions.instructed(message)
             case ConditionAnswer():

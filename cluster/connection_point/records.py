@@ -75,7 +75,7 @@ class Connection:
     allowance: int = TURN_US
     address: str = ""
     certificate_name: str = ""
-    is_judged: bool = False
+    is_authenticating: bool = False
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
     counted: str = ""
@@ -98,7 +98,7 @@ class Connection:
     @property
     def awaits_login(self) -> bool:
         """Whether the client has said Hello, and more must be known before it is let in or refused."""
-        return self.is_judged or self.asked is not None
+        return self.is_authenticating or self.asked is not None
 
     def ends_in_ms(self, now_ms: int) -> int | None:
         """Return the time until the login ends; None if it never does."""
@@ -155,13 +155,13 @@ class ClientPublications:
     key: int = 0
     next_sequence: int | None = None
     acknowledged: int = 0
-    told: int = 0
+    reported: int = 0
     settled: int = 0
     awaited: int = 0
     is_mqtt: bool = False
-    untold_bytes: int = 0
-    told_window: int = 0
-    told_window_bytes: int = 0
+    unreported_bytes: int = 0
+    granted_window: int = 0
+    granted_window_bytes: int = 0
     credit_upto: int = 0
     standing: int = 0
     earned_window: int = 0

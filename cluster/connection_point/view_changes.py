@@ -93,11 +93,11 @@ class ViewChanges:
         self.recovered = view.epoch
         self._membership.recovering = True
         parts.resident_sessions.restart_mark_expiry()
-        parts.forwarder.void()
+        parts.forwarder.discard()
         parts.changes.void()
         parts.barrier.former = None
         parts.client_departure.void()
-        parts.publication_intake.void()
+        parts.publication_intake.start_recovery()
         parts.run_tokens.reset()
         parts.validity.silence()
         self._view_changed()

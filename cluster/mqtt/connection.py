@@ -29,8 +29,8 @@ import msgspec
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import RECEIVE_WINDOW, Delivering
 from cluster.mqtt.encoding import encode_refusal
-from cluster.mqtt.exchanges import UNDERWAY, Exchanges
-from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
     AuthPacket,
     BrokenStream,
@@ -53,7 +53,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_reading import PlainReader
-from cluster.mqtt.publishing import Publishing
+from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
@@ -145,7 +145,7 @@ class MqttConnection:
     """
 
     def __init__(
-        self, number: int, settings: Settings, topics: KnownTopics, payloads: PayloadReader, *, has_users: bool
+        self, number: int, settings: MqttSettings, topics: KnownTopics, payloads: PayloadReader, *, has_users: bool
     ) -> None:
         """number: differs for each connection. has_users: client ids get the user's name before them."""
         self._number = number
@@ -153,15 +153,15 @@ class MqttConnection:
         self._has_users = has_users
         self._reader = PacketReader(settings.packet_bytes, topic_aliases=link_limits.TOPIC_ALIASES, topics=topics)
         self._plain = PlainReader(settings, topics, payloads)
-        self.link = Link()
-        self._publishing = Publishing(self.link, settings, payloads)
+        self.link = MqttLink()
+        self._publishing = MqttPublishing(self.link, settings, payloads)
         self._subscribing = Subscribing(self.link, settings)
         self._exchanges = Exchanges(self.link)
         self._delivering = Delivering(self.link, self._subscribing, self._exchanges)
         self._connect: ConnectPacket | None = None
         self._assigned = ""
         self.hello: Hello | None = None
-        self.keeps = False
+        self.is_persistent = False
         self._is_in = self._is_idle = self._has_answers = False
         self._welcomed: Welcome | None = None
         self._listed = 0
@@ -169,7 +169,7 @@ class MqttConnection:
         self._waiting: deque[Packet | BrokenStream] = deque()
         self._resumed: list[tuple[int, str]] = []
         self._deferred: list[ServerFrame] | None = None
-        self._kept_s = 0
+        self._expiry_s = 0
         self._heard: TickTime | None = None
         self._partial_ms: int | None = None
 
@@ -240,7 +240,7 @@ class MqttConnection:
         if len(link.to_broker) > first + 1:
             link.to_broker[first:] = self._publishing.merge(link.to_broker[first:])
         self._is_idle = self._is_in and not self._waiting and not self._reader.pending
-        self._exchanges.tell()
+        self._exchanges.flush()
 
     def _take_answers(self) -> None:
         """Handle the acknowledgements behind a publication that waits, so that a slowed client goes on receiving."""
@@ -297,7 +297,7 @@ class MqttConnection:
             raise ViolationError(Reason.BAD_USER_NAME_OR_PASSWORD, "the password is not UTF-8") from None
         self._publishing.keep_will(packet.will)
         self._connect = packet
-        self._exchanges.underway_max = min(packet.properties.receive_maximum or UNDERWAY, RECEIVE_WINDOW)
+        self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
         self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
         # Another one for each connection: nothing that an earlier one has published is taken for a repetition.
         instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
@@ -308,18 +308,20 @@ class MqttConnection:
         link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
         user = packet.username or ""
         asked_s = packet.properties.session_expiry_interval or 0
-        self._kept_s = min(asked_s, self._settings.kept_s) if packet.version == 5 else self._settings.kept_s
+        self._expiry_s = (
+            min(asked_s, self._settings.expiry_s_max) if packet.version == 5 else self._settings.expiry_s_max
+        )
         # A session that was kept is taken up even if it is to end with this connection.
-        self.keeps = not packet.clean_start or asked_s > 0
-        window = min(RECEIVE_WINDOW, self._exchanges.underway_max) if self.keeps else RECEIVE_WINDOW
+        self.is_persistent = not packet.clean_start or asked_s > 0
+        window = min(RECEIVE_WINDOW, self._exchanges.in_flight_max) if self.is_persistent else RECEIVE_WINDOW
         self.hello = Hello(
             VERSION,
             link.client_id,
             instance,
             window,
-            self.keeps,
-            max(self._kept_s, 1) if self.keeps else 0,
-            DELIVERIES if self.keeps else 0,
+            self.is_persistent,
+            max(self._expiry_s, 1) if self.is_persistent else 0,
+            DELIVERIES if self.is_persistent else 0,
             user=user,
             password=password,
             folds=True,
@@ -335,16 +337,16 @@ class MqttConnection:
         if expires_s and not self._connect.properties.session_expiry_interval:
             raise protocol_error("DISCONNECT keeps a session that CONNECT did not")  # 3.14.2.2.2
         if expires_s is not None:
-            self._kept_s = min(expires_s, self._settings.kept_s)
+            self._expiry_s = min(expires_s, self._settings.expiry_s_max)
         if packet.reason != Reason.DISCONNECT_WITH_WILL:
             self._publishing.drop_will()
-            if self.keeps:
+            if self.is_persistent:
                 self.link.to_broker.append(SetWill(None))
         self.link.is_over = True
 
     # From the connection point ------------------------------------------------------------------------------------
 
-    def told(self, frame: ServerFrame) -> None:
+    def handle_frame(self, frame: ServerFrame) -> None:
         """Take a frame for the client."""
         if self.link.is_over:
             return
@@ -382,7 +384,7 @@ class MqttConnection:
         elif isinstance(frame, Bye):
             self._bye(frame)
         if self._is_idle:
-            self._exchanges.tell()
+            self._exchanges.flush()
         else:
             self._work()
 
@@ -400,7 +402,7 @@ class MqttConnection:
         self._welcomed = self._deferred = None
         self._welcome(welcome)
         for frame in deferred:
-            self.told(frame)
+            self.handle_frame(frame)
 
     def _welcome(self, frame: Welcome) -> None:
         assert self._connect is not None, "Welcome before Hello"
@@ -422,11 +424,11 @@ class MqttConnection:
             server_keep_alive=self._limit_keep_alive(self._connect),
             maximum_packet_size=self._settings.packet_bytes,
             assigned_client_identifier=self._assigned or None,
-            session_expiry_interval=self._kept_s if self._kept_s != asked_s else None,
+            session_expiry_interval=self._expiry_s if self._expiry_s != asked_s else None,
         )
         if not self.link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
             self.link.is_over = True  # the client takes no packet that is long enough to let it in
-        elif self.keeps:
+        elif self.is_persistent:
             self._keep(self.hello.instance, self._connect.will, present=present)
 
     def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
@@ -440,10 +442,10 @@ class MqttConnection:
     def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
         """Take up the packet identifiers of a kept session, and leave the will with it."""
         kept, self._identifiers = self._identifiers if present else _NO_IDENTIFIERS, _NO_IDENTIFIERS
-        self._subscribing.is_kept = self._exchanges.is_kept = True
+        self._subscribing.is_persistent = self._exchanges.is_persistent = True
         self._exchanges.resume(kept.sent, kept.gone)
         self._publishing.receipts = Receipts(self.link, instance, kept.received)
-        delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._kept_s)
+        delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
         # Before other requests, which may have to wait.
         self.link.to_broker.insert(0, SetWill(self._publishing.detach_will(instance), delay_s, begins_anew=not present))
 
@@ -455,10 +457,10 @@ class MqttConnection:
             self.link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self.link.explained(frame.reason)))
         self.link.is_over = True
 
-    def tell_figures(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
+    def send_metrics(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
         """Write the broker's figures that are new to the client, if it reads; arguments as for `system_messages`."""
         subscriptions = self._subscribing.below_system_topics()
-        self.link.wants_figures = bool(subscriptions)
+        self.link.wants_metrics = bool(subscriptions)
         if not self._exchanges.is_held and not self.link.is_over:
             for packet in system_messages(subscriptions, values, admits, self.link.separate_copies):
                 self._exchanges.write(packet)
@@ -466,7 +468,7 @@ class MqttConnection:
     def hold(self, full: bool) -> None:
         """Report nothing as taken while the client does not read, so that no more is sent for it."""
         self._exchanges.is_held = full
-        self._exchanges.tell()
+        self._exchanges.flush()
 
     # Time, and the end --------------------------------------------------------------------------------------------
 
@@ -494,13 +496,13 @@ class MqttConnection:
             return False
         return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive
 
-    def farewell(self) -> list[ClientFrame]:
+    def will_frames(self) -> list[ClientFrame]:
         """Return what is published as the client is gone: its will, unless it has said DISCONNECT."""
         return [] if self.hello is None else self._publishing.take_will(self.hello.instance)
 
     def goodbye(self) -> Goodbye:
         """Return what ends the connection, and says what becomes of the session."""
-        return Goodbye(self.keeps and not self._kept_s, self._kept_s if self.keeps else 0)
+        return Goodbye(self.is_persistent and not self._expiry_s, self._expiry_s if self.is_persistent else 0)
 
     def take(self) -> tuple[list[ClientFrame], bytes]:
         """Return what is to be carried to the connection point, and to the client."""

@@ -16,12 +16,12 @@ import msgspec
 
 from cluster.errors import CodecError
 from cluster.mqtt.exchanges import Exchanges
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
 from cluster.mqtt.plain_delivery import plain_packets
 from cluster.mqtt.rule_results import result_content, result_topic
-from cluster.mqtt.subscribing import Held, Subscribing
+from cluster.mqtt.subscribing import MqttSubscription, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
@@ -42,7 +42,7 @@ class Delivering:
     A notification is known by its position in a kept session, else by 1.
     """
 
-    def __init__(self, link: Link, subscribing: Subscribing, exchanges: Exchanges) -> None:
+    def __init__(self, link: MqttLink, subscribing: Subscribing, exchanges: Exchanges) -> None:
         self._link = link
         self._subscribing = subscribing
         self._exchanges = exchanges
@@ -60,9 +60,9 @@ class Delivering:
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         marks = frame.redelivered or bytes(len(lengths))
-        told: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
+        all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
         for place, (length, count, run, position, mark, facts) in enumerate(
-            zip(lengths, matches, runs, positions, marks, told, strict=True)
+            zip(lengths, matches, runs, positions, marks, all_facts, strict=True)
         ):
             if plain[place]:
                 self._exchanges.send_plain((position,), plain[place])
@@ -144,9 +144,9 @@ class Delivering:
             )
         return packets
 
-    def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[Held]]:
+    def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[MqttSubscription]]:
         """Return the subscriptions that get the publication, by `Held.copy_name`."""
-        copies: dict[str, list[Held]] = {}
+        copies: dict[str, list[MqttSubscription]] = {}
         for number in numbers:
             named = self._subscribing.by_number.get(number)
             held = None if named is None else self._subscribing.by_text.get(named.asked.text)
@@ -160,7 +160,7 @@ class Delivering:
                 matching.append(held)
         return copies
 
-    def _properties(self, content: Content, expires_s: int | None, matching: list[Held]) -> Properties:
+    def _properties(self, content: Content, expires_s: int | None, matching: list[MqttSubscription]) -> Properties:
         if self._link.version < 5:
             return NO_PROPERTIES
         identifiers = tuple(held.identifier for held in matching if held.identifier)

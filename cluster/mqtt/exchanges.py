@@ -18,13 +18,13 @@ from zlib import crc32
 import msgspec
 
 from cluster.mqtt.encoding import encode, encode_publish
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import SentMessage
 
-UNDERWAY = 100
+IN_FLIGHT_MAX = 100
 """Exchanges that may be underway with a client that names no Receive Maximum."""
 IDENTIFIERS = 65_535
 STORED = 4096
@@ -62,15 +62,15 @@ class Exchanges:
     _blocked:     by request, in order, the packets that are written when it is done; under 0 until it has a number.
     """
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: MqttLink) -> None:
         self._link = link
-        self.underway_max = UNDERWAY
+        self.in_flight_max = IN_FLIGHT_MAX
         self.aliases_max = 0
-        self.is_kept = self.is_held = False
+        self.is_persistent = self.is_held = False
         self._aliases: dict[str, int] = {}
         self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = {}
-        self._underway: dict[int, _OpenNotification] = {}
+        self._in_flight: dict[int, _OpenNotification] = {}
         self._earlier: dict[int, dict[int, int]] = {}
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification]] = deque()
         self._done: list[int] = []
@@ -127,18 +127,18 @@ class Exchanges:
         for packet_id in earlier.values():
             if self._sent[packet_id].due in (PacketType.PUBREC, PacketType.PUBCOMP):
                 notification.unfinished += 1
-                self._underway[packet_id] = notification
+                self._in_flight[packet_id] = notification
                 self._release(packet_id)
             else:
                 notification.packet_ids.append(packet_id)
         self._count_down(notification)
 
     def _send_waiting(self) -> None:
-        while self._waiting and len(self._underway) < self.underway_max and len(self._sent) < IDENTIFIERS:
+        while self._waiting and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS:
             packet, copy, notification = self._waiting.popleft()
             packet_id = packet.packet_id or self._new_identifier()
-            self._underway[packet_id] = notification
-            self._note(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
+            self._in_flight[packet_id] = notification
+            self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
             if not self.write(msgspec.structs.replace(packet, packet_id=packet_id)):
                 self._complete(packet_id)
 
@@ -179,7 +179,7 @@ class Exchanges:
     def answered(self, came: PacketType, packet_id: int, reason: Reason) -> None:
         """Take a PUBACK, PUBREC or PUBCOMP. Raises ViolationError where another one is due."""
         goes_on = came == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
-        if packet_id not in self._underway:
+        if packet_id not in self._in_flight:
             # An exchange of an earlier connection goes on when its notification comes again, not before.
             if goes_on and packet_id not in self._sent:
                 self._link.write(PubrelPacket(packet_id))
@@ -195,17 +195,17 @@ class Exchanges:
 
     def _release(self, packet_id: int) -> None:
         if self._sent[packet_id].due != PacketType.PUBCOMP:
-            self._note(packet_id, msgspec.structs.replace(self._sent[packet_id], due=PacketType.PUBCOMP))
+            self._record(packet_id, msgspec.structs.replace(self._sent[packet_id], due=PacketType.PUBCOMP))
         self._write_in_order(encode(PubrelPacket(packet_id), self._link.version))
 
     def _complete(self, packet_id: int) -> None:
-        notification = self._underway.pop(packet_id)
-        if self.is_kept and len(self._sent) <= STORED:
+        notification = self._in_flight.pop(packet_id)
+        if self.is_persistent and len(self._sent) <= STORED:
             # Until the notification is settled it may come again, and this copy must be left out then.
-            self._note(packet_id, msgspec.structs.replace(self._sent[packet_id], due=_COMPLETE))
+            self._record(packet_id, msgspec.structs.replace(self._sent[packet_id], due=_COMPLETE))
             notification.packet_ids.append(packet_id)
         else:
-            self._note(packet_id, None)
+            self._record(packet_id, None)
         self._count_down(notification)
 
     def _count_down(self, notification: _OpenNotification) -> None:
@@ -216,18 +216,18 @@ class Exchanges:
 
     # The connection point -----------------------------------------------------------------------------------------
 
-    def _note(self, packet_id: int, sent: SentMessage | None) -> None:
+    def _record(self, packet_id: int, sent: SentMessage | None) -> None:
         """Record how far an exchange has got; None frees its packet identifier."""
         if sent is None:
             del self._sent[packet_id]
         else:
             self._sent[packet_id] = sent
-        if self.is_kept:
+        if self.is_persistent:
             self._unstored[packet_id] = sent
             if sent is not None and sent.due in (PacketType.PUBREC, PacketType.PUBCOMP):
                 self._blocked.setdefault(0, [])
 
-    def tell(self) -> None:
+    def flush(self) -> None:
         """Report what the client has taken since the last call, and then have the packet identifiers stored."""
         if self._done and not self.is_held:
             self._settle()
@@ -242,13 +242,13 @@ class Exchanges:
 
     def _settle(self) -> None:
         done, self._done = list(filter(None, self._done)), []
-        if self.is_kept and done:
+        if self.is_persistent and done:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:
             self._consumed += len(done)
             self._link.to_broker.append(Consumed(self._consumed))
         while self._freed:
-            self._note(self._freed.pop(), None)
+            self._record(self._freed.pop(), None)
 
     def stored(self, request: int) -> None:
         """Write the packets that have waited for this request, if any have."""

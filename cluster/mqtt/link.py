@@ -18,7 +18,7 @@ PACKET_BYTES = 2_000_000
 """How long a packet may be, where frames may be long enough."""
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
+class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What a connection point lets its MQTT clients do; most of it as in `client_limits`.
 
     where: the first topic level that announces a filter on the content; "" for none.
@@ -33,7 +33,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     string_bytes: int = 65_536
     partial_packet_ms: int = 30_000
     where: str = "where"
-    kept_s: int = 30 * 86_400
+    expiry_s_max: int = 30 * 86_400
     keep_alive_s: int = 0
     separate_copies: tuple[str, ...] = ()
     filters: FilterLimits = DEFAULT_LIMITS
@@ -49,7 +49,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return max(min(PACKET_BYTES, self.publication_bytes * 3 // 4), 1024)
 
 
-class Link:
+class MqttLink:
     """One client's link.
 
     version:   of MQTT. client_id: under which others know the client.
@@ -71,7 +71,7 @@ class Link:
         self.is_over = False
         self.limit = 0
         self.explains = True
-        self.wants_figures = self.separate_copies = False
+        self.wants_metrics = self.separate_copies = False
         self._requests = 0
 
     def write(self, packet: Packet) -> bool:

@@ -8,33 +8,33 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.wire.frames import EndTurn
 
-PORTION_CHARACTERS = 3000
+CHUNK_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
 """A portion is full with PORTION_CHARACTERS, where each text counts as TEXT_CHARACTERS more. It takes 3 to 6 ms."""
 USUAL_CHARACTERS = 100
 """A topic filter longer than this costs the budget for filters a microsecond a character, also if it is refused."""
 
 
-def portion_size(lengths: Iterable[int]) -> int:
+def chunk_size(lengths: Iterable[int]) -> int:
     """Return how many topic filters to parse in one go, given the lengths of those that wait."""
     count = characters = 0
     for length in lengths:
         count += 1
         characters += TEXT_CHARACTERS + length
-        if characters >= PORTION_CHARACTERS:
+        if characters >= CHUNK_CHARACTERS:
             break
     return count
 
 
-class Portions:
+class ParseBudget:
     """Counts what one client's connection has read. _request: the EndTurn that is not answered."""
 
     __slots__ = ("_characters", "_cost_us", "_link", "_request")
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: MqttLink) -> None:
         self._link = link
         self._characters = self._cost_us = 0
         self._request: int | None = None
@@ -50,7 +50,7 @@ class Portions:
             self._characters += TEXT_CHARACTERS + length
             if length > USUAL_CHARACTERS and not is_free:
                 self._cost_us += length
-        if self._characters >= PORTION_CHARACTERS:
+        if self._characters >= CHUNK_CHARACTERS:
             self._request = self._link.new_request()
             self._link.to_broker.append(EndTurn(self._request, self._cost_us))
             self._characters = self._cost_us = 0

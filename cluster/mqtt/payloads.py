@@ -140,17 +140,17 @@ class PayloadReader:
         topic: a valid one. taken: how many attributes the publication has besides.
         """
         meaning = self.meaning(topic) if self._rules else _WITHOUT_RULE
-        room = self.attributes_max - len(meaning.attributes) - taken - 1
-        found = None if meaning.root else self._read_flat(payload, room)
+        capacity = self.attributes_max - len(meaning.attributes) - taken - 1
+        found = None if meaning.root else self._read_flat(payload, capacity)
         if found is None:
-            found = self._read(payload, meaning, room)
+            found = self._read(payload, meaning, capacity)
         # Last, so that no payload can pretend another topic.
         if meaning.attributes:
             found |= meaning.attributes
         found["topic"] = topic
         return found
 
-    def _read_flat(self, payload: bytes, room: int) -> dict[str, Value] | None:
+    def _read_flat(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
         """Return the attributes of the usual payload, a flat JSON object of which nothing is left out; else None.
 
         The decoder checks the limits, several times as fast as `_read`. Only an escape can put a null into a name.
@@ -161,9 +161,9 @@ class PayloadReader:
             found = _decode_flat(payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        return found if len(found) <= room and "topic" not in found else None
+        return found if len(found) <= capacity and "topic" not in found else None
 
-    def _read(self, payload: bytes, meaning: TopicMeaning, room: int) -> dict[str, Value]:
+    def _read(self, payload: bytes, meaning: TopicMeaning, capacity: int) -> dict[str, Value]:
         """Return the attributes of any payload, at most `room` of them."""
         found: dict[str, Value] = {}
         try:
@@ -173,9 +173,9 @@ class PayloadReader:
         for name in meaning.root:
             content = content.get(name) if type(content) is dict else None
         if type(content) is dict:
-            self._flatten(content, "", 0, found, room)
+            self._flatten(content, "", 0, found, capacity)
         elif content is not None and type(content) is not list:
-            self._add(meaning.value, content, found, room)
+            self._add(meaning.value, content, found, capacity)
         return found
 
     def meaning(self, topic: str) -> TopicMeaning:
@@ -195,17 +195,19 @@ class PayloadReader:
             self._known[topic] = meaning
         return meaning
 
-    def _flatten(self, content: dict[str, Any], prefix: str, depth: int, found: dict[str, Value], room: int) -> None:
+    def _flatten(
+        self, content: dict[str, Any], prefix: str, depth: int, found: dict[str, Value], capacity: int
+    ) -> None:
         for key, value in content.items():
             if type(value) is dict:
                 if depth < NESTING:
-                    self._flatten(value, f"{prefix}{key}.", depth + 1, found, room)
+                    self._flatten(value, f"{prefix}{key}.", depth + 1, found, capacity)
                 else:
                     self.left_out += 1
             elif type(value) is not list:
-                self._add(prefix + key, value, found, room)
+                self._add(prefix + key, value, found, capacity)
 
-    def _add(self, name: str, value: Any, found: dict[str, Value], room: int) -> None:
+    def _add(self, name: str, value: Any, found: dict[str, Value], capacity: int) -> None:
         """Add an attribute, if it can be one."""
         kind = type(value)
         if kind is float:
@@ -220,7 +222,7 @@ class PayloadReader:
             fits
             and name
             and name not in found
-            and len(found) < room
+            and len(found) < capacity
             and name != "topic"
             and name[0] != "\0"  # the content's own names, see `wire/content.py`
             and len(name) <= NAME_BYTES

@@ -14,7 +14,7 @@ from typing import Final, TypedDict, cast
 import msgspec
 
 from cluster.errors import CodecError
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, Properties
 from cluster.mqtt.properties import write_properties
 from cluster.mqtt.subscribing import Subscribing
@@ -62,7 +62,7 @@ class _PacketForm(msgspec.Struct, gc=False):
     properties: bytes = b""
 
 
-def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribing, link: Link) -> list[bytes]:
+def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribing, link: MqttLink) -> list[bytes]:
     """Return the packet of each notification; no bytes for one that is not plain.
 
     payload: the publications, one behind the other. numbers: for each, its only subscription; -1 if it has several.

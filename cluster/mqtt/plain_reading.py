@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.mqtt.link import Settings
+from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
@@ -30,7 +30,7 @@ class PlainReader:
 
     __slots__ = ("_packet_bytes", "_payloads", "_publication_bytes", "_topics")
 
-    def __init__(self, settings: Settings, topics: KnownTopics, payloads: PayloadReader) -> None:
+    def __init__(self, settings: MqttSettings, topics: KnownTopics, payloads: PayloadReader) -> None:
         self._topics = topics.names
         self._payloads = payloads
         self._publication_bytes = settings.publication_bytes

@@ -17,7 +17,7 @@ from hashlib import sha256
 import msgspec
 
 from cluster.mqtt.encoding import encode_plain_puback
-from cluster.mqtt.link import RECEIVE_MAXIMUM, Link, Settings
+from cluster.mqtt.link import RECEIVE_MAXIMUM, MqttLink, MqttSettings
 from cluster.mqtt.packets import (
     NO_PROPERTIES,
     Properties,
@@ -79,7 +79,7 @@ class _Unanswered(msgspec.Struct, gc=False):
     refused: bool = False
 
 
-class Publishing:
+class MqttPublishing:
     """One client's publications.
 
     _window_upto:    the last sequence that the connection point takes for now; _window_bytes: of what is unanswered.
@@ -94,7 +94,7 @@ class Publishing:
     _packed:         the publication that waits for credit. _will: the one that is published at a sudden end.
     """
 
-    def __init__(self, link: Link, settings: Settings, payloads: PayloadReader) -> None:
+    def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
         self._link = link
         self._settings = settings
         self._payloads = payloads
@@ -104,7 +104,7 @@ class Publishing:
         self._unanswered: list[_Unanswered] = []
         self._outcomes: dict[int, tuple[Reason, str]] = {}
         self._clearing: set[int] = set()
-        self._underway_bytes = 0
+        self._in_flight_bytes = 0
         self._sizes: list[int] = []
         self._to_be_released: dict[int, bool] = {}
         self.receipts: Receipts | None = None
@@ -149,7 +149,7 @@ class Publishing:
             return True
         # The last publication may overshoot the byte window. So the connection point can see when the client is out of
         # credit without knowing the size of its next publication.
-        if self._next > self._window_upto or 0 < self._underway_bytes >= self._window_bytes:
+        if self._next > self._window_upto or 0 < self._in_flight_bytes >= self._window_bytes:
             self._packed = packet, data
             return False
         if receipts is not None:
@@ -165,7 +165,7 @@ class Publishing:
             self._await_answer(packet, self._next, clearing)
         self._next += 1
         self._sizes.append(size)
-        self._underway_bytes += size
+        self._in_flight_bytes += size
         return True
 
     def _clear(self, key: str) -> int:
@@ -239,7 +239,7 @@ class Publishing:
         self.allow(frame.upto, frame.window, frame.window_bytes)
         if (count := frame.upto - self._acknowledged) > 0:
             self._acknowledged = frame.upto
-            self._underway_bytes -= sum(self._sizes[:count])
+            self._in_flight_bytes -= sum(self._sizes[:count])
             del self._sizes[:count]
         for sequence, text in frame.rejected:
             if not text.startswith(OVERLOADED):
@@ -250,7 +250,7 @@ class Publishing:
         self._answer()
         if self._outcomes:  # those of unlisted publications are told to nobody
             listed = {one.sequence for one in self._unanswered}
-            self._outcomes = {sequence: told for sequence, told in self._outcomes.items() if sequence in listed}
+            self._outcomes = {sequence: outcome for sequence, outcome in self._outcomes.items() if sequence in listed}
 
     def done(self, request: int, refusal: str = "") -> None:
         """Take the end of a request, which may be another part's. refusal: why the client may not do that, or ""."""

@@ -16,7 +16,7 @@ from zlib import crc32
 
 import msgspec
 
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PubcompPacket, PublishPacket
 from cluster.wire.frames import KeepIdentifiers
 from cluster.wire.mqtt_state import ReceivedMessage
@@ -32,7 +32,7 @@ class Receipts:
     _retained:  packet identifiers of retained messages whose acknowledgement is to be stored.
     """
 
-    def __init__(self, link: Link, instance: int, received: Mapping[int, ReceivedMessage]) -> None:
+    def __init__(self, link: MqttLink, instance: int, received: Mapping[int, ReceivedMessage]) -> None:
         self._link = link
         self._instance = instance
         self._received = dict(received)

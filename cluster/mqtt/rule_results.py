@@ -20,18 +20,18 @@ _FACTS = frozenset(("$what", "$per", "$at", "$since", "$rank", "$late", "$initia
 
 def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -> Content:
     """Return payload and properties of a result. reading: the content of the publication that the result is about."""
-    told: dict[str, Any] = {"what": facts.what}
+    result: dict[str, Any] = {"what": facts.what}
     if facts.key:
-        told["per"] = facts.key[0] if len(facts.key) == 1 else facts.key
-    told["at"] = facts.at_us / 1e6
+        result["per"] = facts.key[0] if len(facts.key) == 1 else facts.key
+    result["at"] = facts.at_us / 1e6
     optional = {"since": facts.since_us / 1e6, "rank": facts.rank, "late": facts.late, "initial": facts.initial}
-    told |= {name: value for name, value in optional.items() if value} | {"number": facts.number}
-    properties = tuple((f"${name}", property_text(value)) for name, value in told.items())
+    result |= {name: value for name, value in optional.items() if value} | {"number": facts.number}
+    properties = tuple((f"${name}", property_text(value)) for name, value in result.items())
     if facts.what in _READINGS and not facts.rank:
         own = tuple(pair for pair in reading.user_property if pair[0] not in _FACTS)  # a publisher must not forge them
         return msgspec.structs.replace(reading, user_property=properties + own)
     # With the subscription's QoS: an alarm must not be lost because the reading behind it came with QoS 0.
-    payload = msgspec.json.encode(told | {"attributes": attributes})
+    payload = msgspec.json.encode(result | {"attributes": attributes})
     return Content(payload=payload, qos=2, is_text=True, content_type="application/json", user_property=properties)
 
 

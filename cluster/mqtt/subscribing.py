@@ -22,7 +22,7 @@ from cluster.errors import FilterError
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.printer import text_of
 from cluster.messages import SUBSCRIPTION_MASK
-from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
     NO_PROPERTIES,
     Properties,
@@ -32,7 +32,7 @@ from cluster.mqtt.packets import (
     UnsubackPacket,
     UnsubscribePacket,
 )
-from cluster.mqtt.parse_budget import Portions, portion_size
+from cluster.mqtt.parse_budget import ParseBudget, chunk_size
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS
@@ -60,7 +60,7 @@ UNANSWERED = 100
 """Requests to the connection point; beyond them, the client's next packet waits."""
 
 
-class Held(msgspec.Struct, eq=False):
+class MqttSubscription(msgspec.Struct, eq=False):
     """A subscription of an MQTT client.
 
     number:     by which the connection point knows it. asked: what its text asks for.
@@ -75,11 +75,11 @@ class Held(msgspec.Struct, eq=False):
     asked: TopicSubscription
     options: TopicRequest
     identifier: int = 0
-    former: Held | None = None
+    former: MqttSubscription | None = None
     since_us: int = 0
     is_open: bool | None = None
-    figures: Mapping[str, int | str] | None = None
-    figures_turn: int = 0
+    metrics: Mapping[str, int | str] | None = None
+    metrics_turn: int = 0
     plain_form: Any = None
 
     def copy_name(self, separate: bool) -> str:
@@ -123,15 +123,15 @@ class Subscribing:
     _unfinished: the answer to a SUBSCRIBE that is read in part; the rest counts as one missing reason.
     """
 
-    def __init__(self, link: Link, settings: Settings) -> None:
+    def __init__(self, link: MqttLink, settings: MqttSettings) -> None:
         self._link = link
         self._settings = settings
-        self._portions = Portions(link)
+        self._budget = ParseBudget(link)
         self._next = 0
-        self.is_kept = False
-        self.by_number: dict[int, Held] = {}
-        self.by_text: dict[str, Held] = {}
-        self._asked: dict[int, tuple[_Answer, int, Held | None]] = {}
+        self.is_persistent = False
+        self.by_number: dict[int, MqttSubscription] = {}
+        self.by_text: dict[str, MqttSubscription] = {}
+        self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
         self._seconds: dict[str, int] = {}
         self._closing: dict[int, int] = {}
         self._unfinished: _Answer | None = None
@@ -139,9 +139,9 @@ class Subscribing:
     @property
     def is_full(self) -> bool:
         """Whether the next packet has to wait, for answers to requests or for the client's next turn."""
-        return len(self._asked) + len(self._closing) > UNANSWERED or self._portions.must_wait
+        return len(self._asked) + len(self._closing) > UNANSWERED or self._budget.must_wait
 
-    def below_system_topics(self) -> list[Held]:
+    def below_system_topics(self) -> list[MqttSubscription]:
         """Return the subscriptions to the broker's own figures."""
         return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
 
@@ -160,7 +160,7 @@ class Subscribing:
             self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
             return True
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
-        self._open_portion(answer, packet, where)
+        self._open_chunk(answer, packet, where)
         if len(answer.reasons) < count:
             return False
         self._unfinished = None
@@ -168,23 +168,23 @@ class Subscribing:
         self._write(answer)
         return True
 
-    def _open_portion(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
+    def _open_chunk(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
         """Open the next subscriptions of a packet; none of them if one breaks MQTT's rules."""
         requests, first = packet.requests, len(answer.reasons)
         where_length = sum(len(value) for _, value in where)
-        size = portion_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
-        portion = requests[first : first + size]
+        size = chunk_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
+        chunk = requests[first : first + size]
         properties = Properties(user_property=where)
         read: list[TopicSubscription | FilterError | None] = []
-        for one in portion:
+        for one in chunk:
             try:
                 text = one.topic_filter
-                has_room = not answer.is_at_limit or text in self.by_text
-                read.append(self._read(text, properties) if has_room else None)
+                is_allowed = not answer.is_at_limit or text in self.by_text
+                read.append(self._read(text, properties) if is_allowed else None)
             except FilterError as error:
                 read.append(error)
         identifiers = packet.properties.subscription_identifier
-        for options, asked in zip(portion, read, strict=True):
+        for options, asked in zip(chunk, read, strict=True):
             if asked is None:
                 answer.reasons.append(Reason.QUOTA_EXCEEDED)
                 continue
@@ -194,7 +194,7 @@ class Subscribing:
                 answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
             else:
                 self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
-        self._portions.count(len(one.topic_filter) + where_length for one in portion)
+        self._budget.count(len(one.topic_filter) + where_length for one in chunk)
 
     def _read(self, text: str, properties: Properties) -> TopicSubscription:
         return read_subscription(text, properties, where=self._settings.where, limits=self._settings.filters)
@@ -204,21 +204,23 @@ class Subscribing:
         options, identifier = carried.options, carried.identifier
         former = self.by_text.get(asked.text)
         if former is None:
-            held = self.by_text[asked.text] = Held(self._new_number(is_second=False), asked, options, identifier)
+            held = self.by_text[asked.text] = MqttSubscription(
+                self._new_number(is_second=False), asked, options, identifier
+            )
             self._request(answer, held, carried, retained=options.retain_handling < 2 and not asked.group)
             return
         is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
         if not is_same or not former.is_open or asked.rule:  # a rule may have ended, and then begins anew
-            held = self.by_text[asked.text] = Held(former.number, asked, options, identifier, former)
+            held = self.by_text[asked.text] = MqttSubscription(former.number, asked, options, identifier, former)
             self._request(answer, held, carried, retained=False)
         retained = options.retain_handling == 0 and not asked.group and not asked.rule
         if retained or former.asked != asked:
             self._close(self._seconds.pop(asked.text, None))
         if retained:
             number = self._seconds[asked.text] = self._new_number(is_second=True)
-            former.figures = None
+            former.metrics = None
             carried.is_second = True
-            self._request(answer, Held(number, asked, options, identifier), carried, retained=True)
+            self._request(answer, MqttSubscription(number, asked, options, identifier), carried, retained=True)
 
     def _new_number(self, *, is_second: bool) -> int:
         """Return a number that is not in use: an odd one for a second subscription, as those are counted apart.
@@ -230,16 +232,16 @@ class Subscribing:
         self._next += 1
         return self._next - 1 & SUBSCRIPTION_MASK
 
-    def _request(self, answer: _Answer, held: Held, carried: _Carried, *, retained: bool) -> None:
+    def _request(self, answer: _Answer, held: MqttSubscription, carried: _Carried, *, retained: bool) -> None:
         """Ask the connection point for a subscription. retained: it begins with what is retained."""
         asked = held.asked
         self.by_number[held.number] = held
-        self._link.wants_figures |= asked.topic_filter.startswith(SYSTEM_TOPICS)
+        self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
         request = self._link.new_request()
         answer.missing += 1
         self._asked[request] = answer, len(answer.reasons) - 1, held
         text = text_of(asked.filter)
-        if self.is_kept:
+        if self.is_persistent:
             text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
         if asked.rule:
             text += f" then {asked.rule}"
@@ -256,12 +258,12 @@ class Subscribing:
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
         """Close subscriptions. Raises ViolationError for a malformed topic filter in the packet's first portion."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
-        named: dict[str, list[Held]] = {text: [] for text in packet.topic_filters}
+        named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():
             for text in held.asked.ended_by:
                 if text in named:
                     named[text].append(held)
-        checked = portion_size(map(len, packet.topic_filters))
+        checked = chunk_size(map(len, packet.topic_filters))
         for text in packet.topic_filters:
             ended = [held for held in named.pop(text, ()) if held.asked.text in self.by_text]
             answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
@@ -272,7 +274,7 @@ class Subscribing:
                 del self.by_text[held.asked.text]
                 self._close(held.number, answer)
                 self._close(self._seconds.pop(held.asked.text, None), answer)
-        self._portions.count(map(len, packet.topic_filters[:checked]))
+        self._budget.count(map(len, packet.topic_filters[:checked]))
         self._write(answer)
 
     def _close(self, number: int | None, answer: _Answer | None = None) -> None:
@@ -287,7 +289,7 @@ class Subscribing:
 
     def done(self, request: int, warning: str = "") -> None:
         """Take the end of a request. warning: for the reason string of its SUBACK."""
-        self._portions.done(request)
+        self._budget.done(request)
         closed = self._closing.pop(request, None)
         if closed is not None:
             self.by_number.pop(closed, None)
@@ -327,10 +329,10 @@ class Subscribing:
     def resume_some(self, stored: list[tuple[int, str]]) -> None:
         """Resume one portion of a kept session's subscriptions, and remove that portion from `stored`."""
         count = 0
-        while count < len(stored) and not self._portions.must_wait:
+        while count < len(stored) and not self._budget.must_wait:
             number, text = stored[count]
             self.resume(number, text)
-            self._portions.count([len(text) // 2], is_free=True)  # a stored text holds the filter twice
+            self._budget.count([len(text) // 2], is_free=True)  # a stored text holds the filter twice
             count += 1
         del stored[:count]
 
@@ -345,8 +347,10 @@ class Subscribing:
             asked = read_subscription(
                 carried.options.topic_filter, properties, where=self._settings.where, limits=WIDEST_LIMITS
             )
-            held = self.by_number[number] = Held(number, asked, carried.options, carried.identifier, is_open=True)
-            self._link.wants_figures |= asked.topic_filter.startswith(SYSTEM_TOPICS)
+            held = self.by_number[number] = MqttSubscription(
+                number, asked, carried.options, carried.identifier, is_open=True
+            )
+            self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
             if carried.is_second or asked.text in self.by_text:
                 self._close(self._seconds.get(asked.text))
                 self._seconds[asked.text] = number

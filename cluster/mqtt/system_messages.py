@@ -13,7 +13,7 @@ import msgspec
 
 from cluster.language.evaluate import evaluate
 from cluster.mqtt.packets import Properties, PublishPacket
-from cluster.mqtt.subscribing import Held
+from cluster.mqtt.subscribing import MqttSubscription
 from cluster.mqtt.topics import topic_matches
 
 SUBSCRIPTIONS_AT_ONCE = 32
@@ -21,29 +21,32 @@ SUBSCRIPTIONS_AT_ONCE = 32
 
 
 def system_messages(
-    subscriptions: Sequence[Held], values: Mapping[str, int | str], admits: Callable[[bytes], bool], separate: bool
+    subscriptions: Sequence[MqttSubscription],
+    values: Mapping[str, int | str],
+    admits: Callable[[bytes], bool],
+    separate: bool,
 ) -> Iterator[PublishPacket]:
     """Yield the values that these subscriptions have not had yet.
 
     admits: whether the user may see a publication. separate: as for `Held.copy_name`.
     """
-    waiting = [held for held in subscriptions if held.is_open and held.figures is not values]
+    waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]
     # Newer values may come before all have had their turn, so those that have waited longest come first.
     due = sorted(waiting, key=attrgetter("figures_turn"))[:SUBSCRIPTIONS_AT_ONCE]
     for topic, value in values.items() if due else ():
         attributes = {"topic": topic, "value": value}
         if not admits(msgspec.msgpack.encode(attributes)):
             continue
-        copies: dict[str, list[Held]] = {}
+        copies: dict[str, list[MqttSubscription]] = {}
         for held in due:
-            is_new = held.options.retain_handling < 2 if held.figures is None else held.figures.get(topic) != value
+            is_new = held.options.retain_handling < 2 if held.metrics is None else held.metrics.get(topic) != value
             if is_new and topic_matches(held.asked.topic_filter, topic) and evaluate(held.asked.filter, attributes):
                 copies.setdefault(held.copy_name(separate), []).append(held)
         for matching in copies.values():
-            retained = any(held.figures is None or held.options.retain_as_published for held in matching)
+            retained = any(held.metrics is None or held.options.retain_as_published for held in matching)
             identifiers = tuple(held.identifier for held in matching if held.identifier)
             properties = Properties(subscription_identifier=identifiers)
             yield PublishPacket(matching[0].asked.echo + topic, str(value).encode(), 0, retained, properties=properties)
-    turn = 1 + max(held.figures_turn for held in subscriptions) if due else 0
+    turn = 1 + max(held.metrics_turn for held in subscriptions) if due else 0
     for held in due:
-        held.figures, held.figures_turn = values, turn
+        held.metrics, held.metrics_turn = values, turn

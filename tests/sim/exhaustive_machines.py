@@ -42,7 +42,7 @@ IRRELEVANT = frozenset(
             "asked",
             "asked_us",
             "answered",
-            "books",
+            "outcomes",
             "busiest",
             "ledger",
             "settings",

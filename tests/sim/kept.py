@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from cluster.connection_point.machine import FORGET_MS, ConnectionPoint
+from cluster.connection_point.machine import HOUSEKEEPING_MS, ConnectionPoint
 from cluster.messages import Peer
 from tests.sim.client import require
 
@@ -32,7 +32,7 @@ def _remembers(world: World) -> bool:
 def check_present(world: World) -> None:
     """Check what is kept while clients are connected and everything is delivered. Raises Violation."""
     if _remembers(world):
-        until_ms = world.now_ms + FORGET_MS + 100
+        until_ms = world.now_ms + HOUSEKEEPING_MS + 100
         world.settle("what was given is forgotten", lambda: world.now_ms >= until_ms)
     for peer, machine in _machines(world):
         sessions = machine.parts.table.sessions.values()

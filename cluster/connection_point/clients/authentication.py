@@ -73,7 +73,7 @@ class Authentication:
         self._attempts: dict[int, Attempt] = {}
         self._checking: dict[int, Attempt] = {}
 
-    def judge(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
+    def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
         """Return the Hello of a client that may come in, with the client id that counts; None if that is not known yet,
         or the client is refused."""
         if self._gate.is_open:
@@ -86,7 +86,7 @@ class Authentication:
         attempt = Attempt(hello, self._clock.now_ms, time_ms)
         if isinstance(found, LoggedIn):
             return self._entered(connection, attempt, found)
-        connection.is_judged = True
+        connection.is_authenticating = True
         self._attempts[connection.number] = attempt
         if self._is_full(found):
             found = TOO_MANY
@@ -122,7 +122,7 @@ class Authentication:
             self._refuse(connection, attempt, found)
             return None
         del self._attempts[connection.number]
-        connection.is_judged = False
+        connection.is_authenticating = False
         return connection, self._entered(connection, attempt, found)
 
     def _checked(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
@@ -174,7 +174,7 @@ class Authentication:
                 return
             self._connections.refuse(self._table.connections[number], attempt.bye)
 
-    def forget(self, number: int) -> None:
+    def cancel(self, number: int) -> None:
         """The connection is no more."""
         self._attempts.pop(number, None)
 
@@ -190,7 +190,7 @@ class Authentication:
             if login.guest is not None and gate.permission(login.permission.user, login.guest) != login.permission:
                 changed.add(login.permission.user)
         for connection in list(self._table.connections.values()):
-            if connection.permission.user not in changed or connection.is_judged:
+            if connection.permission.user not in changed or connection.is_authenticating:
                 continue
             permission = gate.permission(connection.permission.user, connection.guest)
             if permission is not None:

@@ -49,7 +49,7 @@ class Connections:
         counters: Counters,
         gate: Gate,
         drop_reports: DropReports,
-        last_words: Callable[[Session], None],
+        report_deferred: Callable[[Session], None],
         gone: Callable[[Connection], None],
     ) -> None:
         self._limits = config.client_limits
@@ -61,7 +61,7 @@ class Connections:
         self._counters = counters
         self._gate = gate
         self._drop_reports = drop_reports
-        self._last_words = last_words
+        self._report_deferred = report_deferred
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
@@ -142,12 +142,12 @@ class Connections:
         """End a connection and its session; the client is first told what was dropped and acknowledged."""
         if connection.session is not None:
             self._drop_reports.send(connection.session)
-            self._last_words(connection.session)
+            self._report_deferred(connection.session)
         if bye.code in (FAILED if connection.session is None else BROKEN):
             self._admission.fail(self._clock.now_ms, self._out)
         self._counters["refused"] += 1
         self._counters["slow_disconnected"] += bye.code == "slow"
-        self.forget(connection)
+        self.remove(connection)
         connection.endpoint.send(bye)
         connection.endpoint.close()
 
@@ -155,9 +155,9 @@ class Connections:
         """The socket is gone."""
         if connection.number in self._waiting and connection.asked is None:
             self._admission.fail(self._clock.now_ms, self._out)
-        self.forget(connection)
+        self.remove(connection)
 
-    def forget(self, connection: Connection) -> None:
+    def remove(self, connection: Connection) -> None:
         """Forget a connection that has ended, and its session."""
         self._table.connections.pop(connection.number, None)
         self._waiting.pop(connection.number, None)
@@ -187,7 +187,7 @@ class Connections:
             session.publications.settled = session.publications.acknowledged  # it never sends a frame twice
             return
         if not connection.pongs and session.publications.next_sequence is not None:
-            connection.pinged = session.publications.told
+            connection.pinged = session.publications.reported
         connection.pongs += 1
         self._out.write(session, frames.Ping())
 
@@ -204,7 +204,7 @@ class Connections:
         of the tick before."""
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         limits = self._limits
-        for connection in self._sweep.portion(now_ms - former_ms):
+        for connection in self._sweep.batch(now_ms - former_ms):
             pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
             connection.checked_ms = now_ms
             session = connection.session
@@ -216,7 +216,9 @@ class Connections:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
             elif connection.paused or connection.ended:
                 pass  # nothing can be heard of it, as its socket is not read
-            elif session is None and not connection.is_judged and now_ms - connection.since_ms > limits.login_ms:
+            elif (
+                session is None and not connection.is_authenticating and now_ms - connection.since_ms > limits.login_ms
+            ):
                 bye = Bye("timeout", f"no Hello within {limits.login_ms} ms")
             elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")

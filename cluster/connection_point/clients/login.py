@@ -93,7 +93,7 @@ class Login:
             raise Refusal("malformed", "an instance is 0 <= instance < 2**64")
         if hello.receive_window < 1:
             raise Refusal("malformed", f"a receive window of {hello.receive_window}")
-        entered = self._authentication.judge(connection, hello)
+        entered = self._authentication.authenticate(connection, hello)
         if entered is not None:
             self.enter(connection, entered)
 
@@ -147,7 +147,7 @@ class Login:
         if older is not None:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:
-            self.forget_durable(hello.client_id)
+            self.end_durable(hello.client_id)
             self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
@@ -177,7 +177,7 @@ class Login:
             self._receive_permissions.hold(session, connection.permission)
         self._out.write(session, answer)
 
-    def forget_durable(self, client_id: str) -> None:
+    def end_durable(self, client_id: str) -> None:
         """End the durable session of an MQTT client that begins anew, unless it is connected to it again."""
         durable = self._resident_sessions.find(client_id)
         if durable is not None and self._table.sessions[durable.number].connection is None:
@@ -195,9 +195,9 @@ class Login:
 
     def left(self, connection: Connection) -> None:
         """Take note that a connection is no more."""
-        self._authentication.forget(connection.number)
+        self._authentication.cancel(connection.number)
         if connection.counted:
-            _take_off(self._users, connection.counted)
+            _decrement(self._users, connection.counted)
 
     def take_over(self, older: Session, *, same_instance: bool) -> None:
         """End the client's older connection, as it has logged in again."""
@@ -228,7 +228,7 @@ class Login:
         client_id, home, address = message.client_id, message.home, message.address
         connection = self._table.connections.get(message.connection)
         hello = None if connection is None else connection.asked
-        _take_off(self._asking, client_id)
+        _decrement(self._asking, client_id)
         if connection is None or hello is None or hello.client_id != client_id:
             if home == self._membership.slot:
                 self._not_begun(client_id)
@@ -261,7 +261,7 @@ class Login:
             self._out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
 
 
-def _take_off(counts: Counter[str], name: str) -> None:
+def _decrement(counts: Counter[str], name: str) -> None:
     """Count one less, and forget a name of which there is none. `Counter.__isub__` would look at all names."""
     if counts[name] > 1:
         counts[name] -= 1

@@ -124,11 +124,11 @@ class Sessions:
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
             ),
         )
-        for held in _portions(listed, self._limits.frame_bytes):
+        for held in _held_frames(listed, self._limits.frame_bytes):
             self._out.write(session, held)
 
 
-def _portions(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterator[frames.Held]:
+def _held_frames(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterator[frames.Held]:
     """Yield the subscriptions in frames of about half the size that a frame may have, one each at the least."""
     gathered: list[tuple[int, str, str]] = []
     size = 0

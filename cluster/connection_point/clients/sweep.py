@@ -13,7 +13,7 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 PASS_MS: Final = 1000
-PORTION_MIN: Final = 64
+BATCH_MIN: Final = 64
 """A table with no more entries is visited whole with each tick."""
 REST_PASSES: Final = 10
 REST_MS: Final = (REST_PASSES + 2) * PASS_MS
@@ -41,14 +41,14 @@ class Sweep(Generic[T]):
         """Whether the last portion has ended a pass."""
         return self._visited >= len(self._keys)
 
-    def portion(self, elapsed_ms: int) -> Iterator[T]:
+    def batch(self, elapsed_ms: int) -> Iterator[T]:
         """Yield the entries whose turn it is. elapsed_ms: since the last call."""
         if self.is_complete:
             self._keys, self._visited = list(self._table), 0
             self._passes += 1
             self._resting.difference_update(self._waking.pop(self._passes % REST_PASSES, ()))
         begin = self._visited
-        self._visited += max(PORTION_MIN, len(self._keys) * elapsed_ms // self._pass_ms + 1)
+        self._visited += max(BATCH_MIN, len(self._keys) * elapsed_ms // self._pass_ms + 1)
         for key in filterfalse(self._resting.__contains__, self._keys[begin : self._visited]):
             entry = self._table.get(key)
             if entry is not None:

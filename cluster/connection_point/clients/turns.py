@@ -125,7 +125,7 @@ class Turns:
         if connection.paused:  # true of every connection that was behind
             self._behind.pop(number, None)
             if connection.ended:
-                self._connections.forget(connection)
+                self._connections.remove(connection)
             elif connection.full_ms is None:
                 self._connections.resume(connection)
 
@@ -171,7 +171,7 @@ class Turns:
         self._behind |= self._parked
         self._parked.clear()
 
-    def forget(self, number: int) -> None:
+    def remove(self, number: int) -> None:
         """The connection is no more."""
         self._behind.pop(number, None)
         self._parked.pop(number, None)

@@ -29,7 +29,7 @@ class SessionTotals:
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
-        self._counting.update(_totals(self._sweep.portion(elapsed_ms)))
+        self._counting.update(_totals(self._sweep.batch(elapsed_ms)))
         if self._sweep.is_complete:
             self._counted, self._counting = dict(self._counting), Counter()
 

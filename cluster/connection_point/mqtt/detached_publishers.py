@@ -35,7 +35,7 @@ class DetachedPublishers:
         self._sessions = sessions
         self._intake = intake
         self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
-        self.underway: list[tuple[Session, Callable[[], None] | None]] = []
+        self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
 
     def publish(
         self,
@@ -56,7 +56,7 @@ class DetachedPublishers:
             Peer(ACCESS_POINT, access_point_of(self._membership.view, client.key)),
             self._sessions.outbox(1),
             permission=permission,
-            publications=ClientPublications(key, is_mqtt=True, told_window=1),
+            publications=ClientPublications(key, is_mqtt=True, granted_window=1),
         )
         self._intake.begin(number, session)
         self._waiting.append((session, publication, done))
@@ -76,28 +76,28 @@ class DetachedPublishers:
             lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
             frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
             self._intake.publish(session, frame, self._clock.time_us)
-            self.underway.append((session, done))
+            self.in_flight.append((session, done))
 
     def resume(self) -> None:
         """Send what is not acknowledged and what has waited, as a recovery has ended."""
         view = self._membership.view
         assert view is not None, "a recovery without a view"
-        underway = [session for session, _ in self.underway]
-        for session in (*underway, *(session for session, _, _ in self._waiting)):
+        in_flight = [session for session, _ in self.in_flight]
+        for session in (*in_flight, *(session for session, _, _ in self._waiting)):
             # By the same access point as the client's own publications, which must not overtake it.
             client = self._table.by_client_id.get(session.client_id, session)
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
-        self._intake.send_unacknowledged(underway)
+        self._intake.send_unacknowledged(in_flight)
         self._send_waiting()
 
     def end_acknowledged(self) -> None:
         """End the sessions whose publications are acknowledged."""
-        underway, self.underway = self.underway, []
-        for session, done in underway:
+        in_flight, self.in_flight = self.in_flight, []
+        for session, done in in_flight:
             if session.publications.unacknowledged:
-                self.underway.append((session, done))
+                self.in_flight.append((session, done))
                 continue
-            self._intake.forget(session)
+            self._intake.disconnected(session)
             self._intake.end(session)
             if done is not None:
                 done()

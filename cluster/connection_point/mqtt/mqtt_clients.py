@@ -30,7 +30,7 @@ from cluster.messages import (
     SendClient,
 )
 from cluster.mqtt.connection import MqttConnection, TickTime
-from cluster.mqtt.link import Settings
+from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
@@ -64,7 +64,7 @@ class MqttClients:
         self.system_topics = system_topics
         self.home_timeout_ms = SILENT_HEARTBEATS * config.timing.client_heartbeat_ms
         limits = config.client_limits
-        self._settings = Settings(
+        self._settings = MqttSettings(
             frame_bytes=limits.frame_bytes,
             publications_per_frame=limits.publications_per_frame,
             attributes=limits.attributes,
@@ -73,7 +73,7 @@ class MqttClients:
             where=config.mqtt.where,
             keep_alive_s=config.mqtt.keep_alive_s_max or 0,
             separate_copies=tuple(config.mqtt.separate_copies),
-            kept_s=config.durable.expires_s_max,
+            expiry_s_max=config.durable.expires_s_max,
             filters=config.filter_limits,
         )
         self._topics = KnownTopics()
@@ -108,7 +108,7 @@ class MqttClients:
         self.system_topics.started_ms = self.system_topics.started_ms or now_ms
         self.next_tick.now_ms = now_ms
         self.next_tick = TickTime()
-        for endpoint in self._sweep.portion(elapsed_ms):
+        for endpoint in self._sweep.batch(elapsed_ms):
             if endpoint.tick(now_ms):
                 self._sweep.rest(endpoint.connection.number)
 
@@ -164,7 +164,7 @@ class MqttEndpoint(SocketEndpoint):
 
     def _translate(self, frame: ServerFrame) -> None:
         self._link.now_us = self._owner.clock.time_us
-        self._protocol.told(frame)
+        self._protocol.handle_frame(frame)
         self._owner.pending[self._number] = self
 
     def close(self) -> None:
@@ -184,11 +184,11 @@ class MqttEndpoint(SocketEndpoint):
     def connection_ended(self) -> Sequence[ClientFrame]:
         if self._is_disconnected:
             self._owner.clients.pop(self._number, None)
-        return () if self.connection.session is None else self._protocol.farewell()
+        return () if self.connection.session is None else self._protocol.will_frames()
 
     @property
     def discards_durable_session(self) -> bool:
-        return not self._protocol.keeps
+        return not self._protocol.is_persistent
 
     def received_from_home(self, message: ClientTold) -> None:
         """Handle the frames that the home has sent for this client."""
@@ -209,9 +209,9 @@ class MqttEndpoint(SocketEndpoint):
         is_drained = False
         if self._link.is_over and not self._sent_goodbye:
             self._sent_goodbye = True
-            frames += [*protocol.farewell(), protocol.goodbye()]
+            frames += [*protocol.will_frames(), protocol.goodbye()]
         elif self._is_disconnected and not protocol.waits_to_publish:
-            frames += protocol.farewell()
+            frames += protocol.will_frames()
             is_drained = True
         if self._home is not None:
             if frames or is_drained:
@@ -249,13 +249,13 @@ class MqttEndpoint(SocketEndpoint):
         """Check the timeouts and send `$SYS` metrics that are due. Return whether this can pause for REST_MS."""
         owner, protocol, link = self._owner, self._protocol, self._link
         protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
-        if link.wants_figures:
+        if link.wants_metrics:
             values = owner.system_topics.current()
             permission = owner.gate.permission(self.connection.permission.user, self.connection.guest)
             if values is not None and permission is not None:
-                protocol.tell_figures(values, permission.admits)
+                protocol.send_metrics(values, permission.admits)
         if self._home is not None and self._home.is_lost(now_ms, owner.home_timeout_ms):
             self._translate(Bye("unavailable", "the connection point with this session does not respond"))
         if link.is_over or link.to_client:
             owner.pending[self._number] = self
-        return not link.wants_figures and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)
+        return not link.wants_metrics and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

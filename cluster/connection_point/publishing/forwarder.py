@@ -58,7 +58,7 @@ class Forwarder:
         for access_point in [*self._changes, *self._publications]:
             self.send(access_point)
 
-    def void(self) -> None:
+    def discard(self) -> None:
         """Throw away what was gathered, as a recovery begins."""
         self._publications.clear()
         self._changes.clear()

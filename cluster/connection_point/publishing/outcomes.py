@@ -19,7 +19,7 @@ from cluster.connection_point.records import Session
 OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome_repeated")
 
 
-class Books:
+class OutcomeCounters:
     """Counts outcomes.
 
     _orphans: for publishers that have disconnected, by the key that they published under: the last sequence that was
@@ -37,7 +37,7 @@ class Books:
         known = sum(self._counters[outcome] for outcome in OUTCOMES)
         return self._counters["accepted"] - known - self._counters["abandoned"]
 
-    def enter(self, count: int, outcome: tuple[int, int, int]) -> None:
+    def record(self, count: int, outcome: tuple[int, int, int]) -> None:
         """Count acknowledged publications. outcome: how many are matched, rejected and repeated, as exit points say."""
         counters = self._counters
         if outcome[0] >= count:
@@ -51,7 +51,7 @@ class Books:
         counters["outcome_rejected"] += rejected
         counters["outcome_repeated"] += repeated
 
-    def gone(self, session: Session, *, recovering: bool) -> None:
+    def disconnected(self, session: Session, *, recovering: bool) -> None:
         """Take note that a publisher has disconnected. recovering: what it has underway will not be sent again."""
         publications = session.publications
         if publications.next_sequence is None:
@@ -63,18 +63,18 @@ class Books:
         elif left:
             self._orphans[publications.key] = (publications.acknowledged, last)
 
-    def enter_orphans(self, publisher: int, upto: int, outcome: tuple[int, int, int]) -> None:
+    def record_orphaned(self, publisher: int, upto: int, outcome: tuple[int, int, int]) -> None:
         """Count an acknowledgement for a publisher that has disconnected."""
         acknowledged, last = self._orphans.get(publisher, (upto, upto))
         if upto <= acknowledged:
             return
-        self.enter(upto - acknowledged, outcome)
+        self.record(upto - acknowledged, outcome)
         if upto < last:
             self._orphans[publisher] = (upto, last)
         else:
             del self._orphans[publisher]
 
-    def void(self) -> None:
+    def abandon_orphans(self) -> None:
         """Count what disconnected publishers have underway as abandoned, as a recovery begins."""
         self._counters["abandoned"] += sum(last - acknowledged for acknowledged, last in self._orphans.values())
         self._orphans.clear()

@@ -21,7 +21,7 @@ from cluster.config import Config
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
-from cluster.connection_point.publishing.outcomes import Books
+from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import Refusal, Session
@@ -41,7 +41,7 @@ from cluster.wire.results import KEY_PREFIX
 
 NO_CONNECTION = 1 << 62
 """A number that no connection has, for a request whose answer goes to nobody."""
-TOLD_EVERY = 64
+REPORT_EVERY = 64
 """A client that asks for credit is told unasked after so many publications, each client at another one: else devices
 that began together would all ask in the same second."""
 
@@ -88,8 +88,8 @@ class PublicationIntake:
         self._settled_in = self._claimed_in = 0
         self._validity = validity
         self.credit = PublisherCredit(config, clock, table, counters)
-        self.books = Books(self._counters)
-        self._untold: dict[int, Session] = {}
+        self.outcomes = OutcomeCounters(self._counters)
+        self._deferred: dict[int, Session] = {}
         self._durable: dict[int, Session] = {}
 
     def validate(self, session: Session, frame: frames.Publish) -> None:
@@ -136,7 +136,7 @@ class PublicationIntake:
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
         elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
-            has_bytes = publications.untold_bytes + size < publications.told_window_bytes
+            has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
             can_wait = has_bytes and last < publications.credit_upto
         # A client never resends more publications than its window holds.
         oldest, settled = last - self._flow.publish_window, publications.settled
@@ -154,7 +154,7 @@ class PublicationIntake:
         )
         if not permission.unrestricted_publish:
             published = partial(self.published, session)
-            lengths, payload, refused = publications.refused.judge(published, first, lengths, payload)
+            lengths, payload, refused = publications.refused.authorize(published, first, lengths, payload)
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
             self._counters["refused_publish"] += refused
         taken = (run, lengths, payload)
@@ -191,7 +191,7 @@ class PublicationIntake:
         if not 1 <= first < 1 << 62:
             raise Refusal("malformed", f"a first sequence of {first}")
         publications.next_sequence = first
-        publications.acknowledged = publications.settled = publications.told = first - 1
+        publications.acknowledged = publications.settled = publications.reported = first - 1
         publications.awaited = 0
         self.credit.first(session, first)
 
@@ -223,7 +223,7 @@ class PublicationIntake:
             session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
             if session is None or (own := session.publications).key != client:
                 # The publisher has gone. Keep the order with its acknowledgements that still wait for the disk.
-                count_late = partial(self.books.enter_orphans, client, upto, outcome)
+                count_late = partial(self.outcomes.record_orphaned, client, upto, outcome)
                 if is_saved:
                     count_late()
                 else:
@@ -239,7 +239,7 @@ class PublicationIntake:
             own.acknowledged = upto
             total += count
             if outcome[1] or outcome[2]:
-                self.books.enter(count, outcome)
+                self.outcomes.record(count, outcome)
             else:
                 accepted += count
                 matched += outcome[0] if outcome[0] < count else count
@@ -250,67 +250,67 @@ class PublicationIntake:
                 del unacknowledged[0]
                 size = own.sizes.pop(0)
                 own.flight_bytes -= size
-                own.untold_bytes += size
+                own.unreported_bytes += size
                 credit.pool_bytes -= size
             if rejected or (own.not_kept and own.not_kept[0][0] <= upto) or own.refused.reasons:
                 self._report_failures(session, rejected)
-            elif own.awaited > own.told:
-                self._tell(session, [], [])
+            elif own.awaited > own.reported:
+                self._report(session, [], [])
             elif own.is_mqtt:
                 if (
-                    not (upto + client) % TOLD_EVERY
-                    or 2 * (upto - own.told) >= own.told_window
-                    or 2 * (own.untold_bytes + own.flight_bytes) >= own.told_window_bytes
+                    not (upto + client) % REPORT_EVERY
+                    or 2 * (upto - own.reported) >= own.granted_window
+                    or 2 * (own.unreported_bytes + own.flight_bytes) >= own.granted_window_bytes
                 ):
-                    self._tell(session, [], [])
+                    self._report(session, [], [])
             elif credit.lasts(session):
-                self._untold[session.key] = session
+                self._deferred[session.key] = session
             else:
-                self._tell(session, [], [])
+                self._report(session, [], [])
         self._counters["acknowledged"] += total
-        self.books.enter(accepted, (matched, 0, 0))
+        self.outcomes.record(accepted, (matched, 0, 0))
 
     def _defer(self, session: Session, entry: _Entry) -> None:
         """Apply an acknowledgement once its valid publications, and all earlier ones of the client, are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
-        portion = self._validity.settle(
+        batch = self._validity.settle(
             session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
         )
-        own.settled_in = max(own.settled_in, portion)
-        self._settled_in = max(self._settled_in, portion)
+        own.settled_in = max(own.settled_in, batch)
+        self._settled_in = max(self._settled_in, batch)
         self._validity.when(own.settled_in, own.claimed_in, partial(self._acknowledge, [entry], is_saved=True))
 
     def _report_failures(self, session: Session, rejected: list[tuple[int, str]]) -> None:
         """Send an acknowledgement that lists the publications that were rejected or could not be kept as valid."""
         own = session.publications
-        rejected = own.refused.told(rejected)
-        own.refused.forget(own.acknowledged)
+        rejected = own.refused.with_reasons(rejected)
+        own.refused.release(own.acknowledged)
         self._counters["rejected"] += len(rejected)
         self._recent.rejected(session.client_id, rejected)
         not_kept = [one for one in own.not_kept if one[0] <= own.acknowledged]
         del own.not_kept[: len(not_kept)]
-        self._tell(session, rejected, not_kept)
+        self._report(session, rejected, not_kept)
 
-    def _tell(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
+    def _report(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
         publications = session.publications
-        self._untold.pop(session.key, None)
-        publications.told = publications.acknowledged
-        publications.untold_bytes = 0
+        self._deferred.pop(session.key, None)
+        publications.reported = publications.acknowledged
+        publications.unreported_bytes = 0
         window, window_bytes = self.credit.renew(session)
-        self._out.write(session, frames.Acknowledged(publications.told, window, window_bytes, rejected, not_kept))
+        self._out.write(session, frames.Acknowledged(publications.reported, window, window_bytes, rejected, not_kept))
 
-    def tell(self, session: Session) -> None:
+    def report_deferred(self, session: Session) -> None:
         """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
-        if session.key in self._untold:
-            self._tell(session, [], [])
+        if session.key in self._deferred:
+            self._report(session, [], [])
 
     def tick(self, former_ms: int) -> None:
         """Tell all clients of acknowledgements that were put off, and of credit that has come back with time.
 
         former_ms: the time of the tick before.
         """
-        for session in [*self._untold.values(), *self.credit.due(self._clock.now_ms - former_ms if former_ms else 0)]:
-            self._tell(session, [], [])
+        for session in [*self._deferred.values(), *self.credit.due(self._clock.now_ms - former_ms if former_ms else 0)]:
+            self._report(session, [], [])
 
     # Sessions -----------------------------------------------------------------------------------------------------
 
@@ -322,17 +322,17 @@ class PublicationIntake:
         """Take note of the number that a durable session's new connection publishes under."""
         self._durable[number] = session
 
-    def forget(self, session: Session) -> None:
+    def disconnected(self, session: Session) -> None:
         """Take note that a session's connection has ended; its acknowledgements are told to nobody any more."""
-        self._untold.pop(session.key, None)
-        self.books.gone(session, recovering=self._membership.recovering)
-        self.credit.forget(session)
+        self._deferred.pop(session.key, None)
+        self.outcomes.disconnected(session, recovering=self._membership.recovering)
+        self.credit.disconnected(session)
 
     def end(self, session: Session) -> None:
         """Forget what a durable session's last connection has published; the next one has another number."""
         publications = session.publications
         del self._durable[publications.key & SESSION_MASK]
-        self._untold.pop(session.key, None)
+        self._deferred.pop(session.key, None)
         publications.next_sequence = None
         publications.unacknowledged.clear()
         publications.sizes.clear()
@@ -340,14 +340,16 @@ class PublicationIntake:
         # The next connection may be sent credit before it has published, and that frame acknowledges these numbers.
         publications.acknowledged = publications.settled = publications.awaited = 0
         publications.not_kept.clear()
-        publications.flight_bytes = publications.untold_bytes = 0
-        publications.told = publications.told_window = publications.told_window_bytes = publications.credit_upto = 0
+        publications.flight_bytes = publications.unreported_bytes = 0
+        publications.reported = publications.granted_window = publications.granted_window_bytes = (
+            publications.credit_upto
+        ) = 0
 
     # Recovery -----------------------------------------------------------------------------------------------------
 
-    def void(self) -> None:
+    def start_recovery(self) -> None:
         """Take note that a recovery begins."""
-        self.books.void()
+        self.outcomes.abandon_orphans()
 
     def send_again(self) -> None:
         """Send all publications that are not acknowledged again, after a recovery."""

@@ -29,7 +29,7 @@ class RefusedPublications:
 
     reasons: dict[int, str] = field(default_factory=dict)
 
-    def judge(
+    def authorize(
         self, published: Callable[[bytes], bytes], first_sequence: int, lengths: bytes, payload: bytes
     ) -> tuple[bytes, bytes, int]:
         """Return the lengths and payload as others get them, and how many publications are refused.
@@ -47,13 +47,13 @@ class RefusedPublications:
                 refused += 1
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces), refused
 
-    def told(self, rejected: list[tuple[int, str]]) -> list[tuple[int, str]]:
+    def with_reasons(self, rejected: list[tuple[int, str]]) -> list[tuple[int, str]]:
         """Return what the exit point says is rejected, with the reasons that are known here."""
         if not self.reasons:
             return rejected
         return [(sequence, self.reasons.get(sequence, reason)) for sequence, reason in rejected]
 
-    def forget(self, upto: int) -> None:
+    def release(self, upto: int) -> None:
         """Forget those up to a sequence, as the client has been told."""
         if self.reasons:
             self.reasons = {sequence: reason for sequence, reason in self.reasons.items() if sequence > upto}

@@ -82,16 +82,16 @@ class PublisherCredit:
         if not session.knows_folds:
             own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
         own.budget = self._join_budget(session) if session.permission.user else None
-        told = self.renew(session)
-        own.told_window_bytes = 0  # so that the client soon hears of its first acknowledgement
-        return told
+        window = self.renew(session)
+        own.granted_window_bytes = 0  # so that the client soon hears of its first acknowledgement
+        return window
 
     def renew(self, session: Session) -> tuple[int, int]:
         """Return the window that an acknowledgement tells, and remember it."""
         own = session.publications
         window, window_bytes = self._window(session)
-        own.told_window, own.told_window_bytes = window, window_bytes
-        own.credit_upto = max(own.credit_upto, own.told + window)
+        own.granted_window, own.granted_window_bytes = window, window_bytes
+        own.credit_upto = max(own.credit_upto, own.reported + window)
         if window:
             self._held.pop(session.key, None)
         else:
@@ -126,8 +126,10 @@ class PublisherCredit:
         assert own.next_sequence is not None, "it has published"
         window, window_bytes = self._window(session)
         left = own.credit_upto - own.next_sequence + 1
-        left_bytes = window_bytes - own.flight_bytes - own.untold_bytes
-        return window_bytes == own.told_window_bytes and 2 * left >= window and left_bytes >= self._limits.frame_bytes
+        left_bytes = window_bytes - own.flight_bytes - own.unreported_bytes
+        return (
+            window_bytes == own.granted_window_bytes and 2 * left >= window and left_bytes >= self._limits.frame_bytes
+        )
 
     def due(self, elapsed_ms: int) -> list[Session]:
         """Return the clients that may publish again. elapsed_ms: since the last call."""
@@ -152,7 +154,7 @@ class PublisherCredit:
     def first(self, session: Session, sequence: int) -> None:
         """Take note that a client begins to publish, with this sequence."""
         own = session.publications
-        own.credit_upto = sequence - 1 + own.told_window
+        own.credit_upto = sequence - 1 + own.granted_window
         self.publishers += 1
 
     def acknowledged(self, session: Session, count: int, refused: int) -> None:
@@ -170,7 +172,7 @@ class PublisherCredit:
                 own.budget = PublishingBudget(UNLIMITED, now_ms)
             own.budget.refuse(refused, now_ms)
 
-    def forget(self, session: Session) -> None:
+    def disconnected(self, session: Session) -> None:
         """Take note that a session's connection has ended."""
         own = session.publications
         self._held.pop(session.key, None)
@@ -192,7 +194,7 @@ class PublisherCredit:
         budget.clients += 1
         return budget
 
-    def tidy(self) -> None:
+    def drop_idle_budgets(self) -> None:
         """Forget the budgets of users of which nothing is used; called now and then."""
         for key in [key for key, budget in self._budgets.items() if budget.is_unused(self._clock.now_ms)]:
             del self._budgets[key]

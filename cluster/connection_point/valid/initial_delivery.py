@@ -169,7 +169,7 @@ class InitialDelivery:
 
     def forget_given(self, elapsed_ms: int) -> None:
         """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""
-        for session in self._sweep.portion(elapsed_ms):
+        for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
                     del session.subscriptions.initials[number]

@@ -8,7 +8,7 @@ from unittest.mock import patch
 from cluster.client.core.positions import Positions
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.mqtt.connection import MqttConnection
-from cluster.mqtt.publishing import Publishing
+from cluster.mqtt.publishing import MqttPublishing
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
 from cluster.users.publishing_rights import PublishingRights
@@ -16,12 +16,12 @@ from cluster.users.publishing_rights import PublishingRights
 
 def will_reserves_credit():
     """A will takes one place of the window, so a window of 1 is closed and is never renewed."""
-    original = Publishing.allow
+    original = MqttPublishing.allow
 
     def allow(self, upto, window, window_bytes):
         original(self, upto, window - (self._will is not None), window_bytes)
 
-    return patch.object(Publishing, "allow", allow)
+    return patch.object(MqttPublishing, "allow", allow)
 
 
 def payload_not_bound():

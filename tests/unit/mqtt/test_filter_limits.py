@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.config import Config, FilterSettings
-from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.mqtt.subscribing import Subscribing
@@ -32,11 +32,11 @@ def test_a_filter_may_be_as_large_as_the_configuration_allows():
 
 
 def test_a_kept_subscription_is_resumed_after_the_limits_were_lowered():
-    link = Link()
-    before = Subscribing(link, Settings(filters=RAISED.filter_limits))
-    before.is_kept = True
+    link = MqttLink()
+    before = Subscribing(link, MqttSettings(filters=RAISED.filter_limits))
+    before.is_persistent = True
     before.subscribe(SubscribePacket(1, (request(80),)))
     (stored,) = link.to_broker
-    after = Subscribing(Link(), Settings())
+    after = Subscribing(MqttLink(), MqttSettings())
     after.resume(stored.number, stored.filter)
     assert list(after.by_text) == [request(80).topic_filter]

@@ -23,7 +23,7 @@ from cluster.messages import (
 )
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
-from cluster.mqtt.link import Link
+from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import (
     ConnackPacket,
     ConnectPacket,
@@ -235,17 +235,17 @@ def test_a_device_takes_less_than_16_kb_in_all_machines():
 def test_a_sweep_visits_what_stays_once_a_second_in_even_portions():
     table = {number: number for number in range(10_000)}
     sweep = Sweep(table)
-    portions = [list(sweep.portion(50))]
+    portions = [list(sweep.batch(50))]
     del table[9999]
     table[10_000] = 10_000
-    portions += [list(sweep.portion(50)) for _ in range(19)]
+    portions += [list(sweep.batch(50)) for _ in range(19)]
     assert max(map(len, portions)) == 501
     assert [number for portion in portions for number in portion] == list(range(9999))
-    assert list(sweep.portion(1000)) == list(table)
+    assert list(sweep.batch(1000)) == list(table)
 
 
 def test_the_topics_with_an_alias_are_bounded():
-    link = Link()
+    link = MqttLink()
     exchanges = Exchanges(link)
     link.version, exchanges.aliases_max = 5, 65_535
     topics = [f"{number:060000}" for number in range(30)] * 2

@@ -10,11 +10,11 @@ import pytest
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, MATCHER, Died, OperatorRequest, Peer, Tick
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
-from cluster.mqtt.link import Link, Settings
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.plain_reading import PlainReader
-from cluster.mqtt.publishing import Publishing
+from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes
@@ -26,11 +26,13 @@ TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/br
 
 
 @pytest.mark.parametrize("version", [4, 5])
-@pytest.mark.parametrize("settings", [Settings(), Settings(string_bytes=600, attributes=2), Settings(frame_bytes=4096)])
+@pytest.mark.parametrize(
+    "settings", [MqttSettings(), MqttSettings(string_bytes=600, attributes=2), MqttSettings(frame_bytes=4096)]
+)
 def test_a_plain_packet_is_read_like_any_other(version, settings):
     rng, topics, taken = random.Random(version), KnownTopics(), 0
     payloads = PayloadReader((PayloadRule("a/{room}"),), settings.attributes, settings.string_bytes)
-    plain, general = PlainReader(settings, topics, payloads), Publishing(Link(), settings, payloads)
+    plain, general = PlainReader(settings, topics, payloads), MqttPublishing(MqttLink(), settings, payloads)
     login = encode(ConnectPacket(version=version, client_id="a"), version)
     for _ in range(4000):
         text = rng.choice("xñ").encode() * (rng.choice([0, 105, 1000, 2030]) + rng.randrange(20))
@@ -88,14 +90,14 @@ def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
         connection = connected(
             ConnectPacket(version=version, client_id="a", properties=Properties(maximum_packet_size=limit))
         )
-        connection.told(welcome())
+        connection.handle_frame(welcome())
         for place, text in enumerate(["#", "a/#", "a/+/c/#", "a/b", "where/n > 1/a/+", "$share/g/a/#"]):
             request = TopicRequest(text, place % 2, place == 3, place < 2)
             identifier = Properties(subscription_identifier=(200,) * (place % 3 == 1))
             connection.received(encode(SubscribePacket(1, (request,), identifier), version), 1)
         for size in [0, 1, *range(100, 130), *range(16_355, 16_385)]:
             for count in (1, 2, 12):
-                connection.told(notify(rng, [size] * count))
+                connection.handle_frame(notify(rng, [size] * count))
                 yield connection.take()
 
     plain = list(written())

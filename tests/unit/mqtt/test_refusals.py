@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cluster.mqtt.connection import _BYES, MqttConnection
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.link import Settings
+from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import (
     ConnackPacket,
     ConnectPacket,
@@ -39,7 +39,7 @@ from tests.unit.mqtt.test_connection import in_cluster
 
 def connected(*packets: Packet) -> MqttConnection:
     """Return a client's connection after these packets."""
-    connection = MqttConnection(1, Settings(), KnownTopics(), PayloadReader(), has_users=False)
+    connection = MqttConnection(1, MqttSettings(), KnownTopics(), PayloadReader(), has_users=False)
     connection.received(b"".join(encode(packet, 5) for packet in packets), 1)
     return connection
 
@@ -57,9 +57,9 @@ def test_every_end_has_a_reason_that_the_packet_may_have(code: str) -> None:
     for is_in, kind in ((False, ConnackPacket), (True, DisconnectPacket)):
         connection = connected(ConnectPacket(version=5, client_id="a"))
         if is_in:
-            connection.told(welcome())
+            connection.handle_frame(welcome())
             connection.take()
-        connection.told(frames.Bye(code, "because"))
+        connection.handle_frame(frames.Bye(code, "because"))
         (packet,) = PacketReader(1 << 20, version=5).feed(connection.take()[1])
         assert isinstance(packet, kind), packet
         assert packet.reason >= Reason.UNSPECIFIED_ERROR
@@ -71,23 +71,23 @@ def test_a_password_is_forgotten_when_the_client_is_in() -> None:
     assert isinstance(asked, frames.Hello)
     assert asked.password == "geheim-4711"
     assert "geheim-4711" in f"{connection.hello} {connection._connect}"
-    connection.told(welcome())
+    connection.handle_frame(welcome())
     assert "geheim-4711" not in f"{connection.hello} {connection._connect}"
 
 
 def test_who_subscribes_faster_than_it_is_answered_has_to_wait() -> None:
     connection = connected(ConnectPacket(version=5, client_id="a"))
-    connection.told(welcome())
+    connection.handle_frame(welcome())
     connection.take()
     many = [SubscribePacket(number, (TopicRequest(f"air/{number}"),)) for number in range(1, 1001)]
     connection.received(b"".join(encode(packet, 5) for packet in many), 1)
     *asked, end_turn = connection.take()[0]
-    connection.told(frames.Done(end_turn.request))
+    connection.handle_frame(frames.Done(end_turn.request))
     asked += connection.take()[0]
     assert len(asked) == UNANSWERED + 1
     assert connection.is_behind
     while asked:
-        connection.told(frames.Done(asked.pop(0).request))
+        connection.handle_frame(frames.Done(asked.pop(0).request))
         asked += connection.take()[0]
     assert len(connection._subscribing.by_text) == 1000
     assert not connection.is_behind
@@ -95,7 +95,7 @@ def test_who_subscribes_faster_than_it_is_answered_has_to_wait() -> None:
 
 def test_a_long_filter_is_not_copied_for_many_topics() -> None:
     connection = connected(ConnectPacket(version=5, client_id="a"))
-    connection.told(welcome())
+    connection.handle_frame(welcome())
     connection.take()
     topics = tuple(TopicRequest(f"air/{number}") for number in range(200))
     where = Properties(user_property=(("$where", f"x == '{'a' * 8000}'"),))
@@ -110,13 +110,13 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
 def lines_to_unsubscribe(count: int) -> int:
     """Return how many lines of Python run for one UNSUBSCRIBE packet with this many topics."""
     connection = connected(ConnectPacket(version=5, client_id="a"))
-    connection.told(welcome())
+    connection.handle_frame(welcome())
     connection.take()
     texts = [f"air/{number}?x > 1" for number in range(count)]
     connection.received(encode(SubscribePacket(1, tuple(map(TopicRequest, texts))), 5), 1)
     while asked := connection.take()[0]:
         for frame in asked:
-            connection.told(frames.Done(frame.request))
+            connection.handle_frame(frames.Done(frame.request))
     packet = encode(UnsubscribePacket(2, ("air/0", *texts, texts[1])), 5)
     lines, tracer = 0, sys.gettrace()
 

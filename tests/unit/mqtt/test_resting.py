@@ -64,6 +64,6 @@ def test_a_rest_ends_in_time(tick_ms):
     sweep, visited_ms = Sweep({key: key for key in range(3000)}), [0] * 3000
     for now_ms in range(0, 3 * REST_MS, tick_ms):
         assert now_ms - min(visited_ms) <= REST_MS
-        for key in sweep.portion(tick_ms):
+        for key in sweep.batch(tick_ms):
             visited_ms[key] = now_ms
             sweep.rest(key)

@@ -111,7 +111,7 @@ class ConditionRequests:
             return True
         if asked is not None and asked.message.definition.receives == session.permission.receives:
             return False
-        self.forget(connection)
+        self.cancel(connection)
         definition = self._filter_parsing.subscription(session, frame.filter).peek().shared
         if definition is not None:
             self._ask(connection, frame.request, ConditionRequest(0, "define", _of(definition, session.permission)))
@@ -123,7 +123,7 @@ class ConditionRequests:
         asked = self._asked.get(connection.number)
         if asked is None or asked.answer is None:
             return False
-        self.forget(connection)
+        self.cancel(connection)
         if asked.answer.code:
             self._out.write(session, _frame(asked.request, asked.answer))
         else:
@@ -184,11 +184,11 @@ class ConditionRequests:
         if asked.message.definition.kind == "shared":
             asked.answer = answer
             return
-        self.forget(connection)
+        self.cancel(connection)
         assert connection.session is not None, "a request before the login"
         self._out.write(connection.session, _frame(asked.request, answer))
 
-    def forget(self, connection: Connection) -> None:
+    def cancel(self, connection: Connection) -> None:
         """Forget the request of a connection, if it has one."""
         asked = self._asked.pop(connection.number, None)
         if asked is not None:

@@ -153,7 +153,7 @@ class RunningConditions:
         for number, endpoint in self._endpoints.items():
             definition = endpoint.runner.definition
             if not endpoint.is_closed and self._is_gone(definition.name, definition.generation):
-                self._connections.forget(self._table.connections[number])
+                self._connections.remove(self._table.connections[number])
                 endpoint.close()
         connected = self._connected()
         for client_id in self._resident_sessions.client_ids:

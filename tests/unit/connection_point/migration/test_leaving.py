@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from cluster.config import OutputSettings
-from cluster.connection_point.machine import FORGET_MS
+from cluster.connection_point.machine import HOUSEKEEPING_MS
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -198,16 +198,16 @@ def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable
     subscribe_to_valid(bench, client)
     number = bench.session_number(client)
     session = bench.machine.parts.table.sessions[number]
-    bench.pass_ms(FORGET_MS)
+    bench.pass_ms(HOUSEKEEPING_MS)
     assert list(session.subscriptions.initials) == [0], "both may still come"
     bench.deliver((1, 1, [(number, [0])]))
-    bench.pass_ms(FORGET_MS)
+    bench.pass_ms(HOUSEKEEPING_MS)
     assert list(session.subscriptions.initials) == [0], "the second may still come"
     bench.deliver((2, 2, [(number, [0])]))
     bench.drain()
     bench.sync()
     assert bench.heard(client) == [], "it was given both"
-    bench.pass_ms(FORGET_MS)
+    bench.pass_ms(HOUSEKEEPING_MS)
     assert session.subscriptions.initials == {}, "the client is still there, and what it was given does not come again"
 
 

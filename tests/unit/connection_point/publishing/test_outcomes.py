@@ -8,7 +8,7 @@ import sys
 from typing import Any
 
 from cluster.config import Config, Layers
-from cluster.connection_point.publishing.outcomes import Books
+from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.language import encode_normal, parse
 from cluster.matcher.machine import Matcher
 from cluster.messages import (
@@ -100,11 +100,11 @@ def test_if_a_slice_dies_first_nobody_will_tell() -> None:
 def test_more_than_was_asked_about_is_never_entered() -> None:
     rng = random.Random(3)
     counters = {"accepted": 0}
-    entered = Books(counters)
+    entered = OutcomeCounters(counters)
     for _ in range(300):
         count = rng.randrange(1, 20)
         counters["accepted"] += count
-        entered.enter(count, (rng.randrange(25), rng.randrange(25), rng.randrange(25)))
+        entered.record(count, (rng.randrange(25), rng.randrange(25), rng.randrange(25)))
         assert entered.in_flight == 0
         assert min(counters.values()) >= 0
 
