@@ -1,4 +1,4 @@
-"""Passes each frame of a client to the part that handles its kind, and takes the cost off the client's allowance."""
+"""Dispatches each client frame to the part that handles it, and charges the cost to the client's allowance."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from cluster.wire.results import KEY_PREFIX
 
 PUBLISH_US = 20
 PERMIT_US = 6
-"""For each publication of a user whose role restricts or sets something."""
+"""Cost in microseconds of each publication whose user's role restricts or sets attributes."""
 BIND_US = 16
 BIND_BYTES_PER_US = 10
-"""In addition, for each MQTT message of such a user, and for its size: the payload is parsed and rewritten."""
+"""Extra cost, per message and per byte, of parsing and rewriting an MQTT payload to apply the user's role."""
 KEEP_US = 10
-"""For each publication with valid_for."""
+"""Cost in microseconds of each publication with `valid_for`."""
 MOVE_US = 5
-"""For each notification that changes its place as its subscription is set aside, or read again."""
+"""Cost in microseconds of each notification that is moved when its subscription is set aside or resumed."""
 
 
 class ClientRequests:
-    """The switch from frames to parts."""
+    """Dispatches client frames by type."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -32,8 +32,11 @@ class ClientRequests:
         self._intake = parts.publication_intake
 
     def must_wait(self, connection: Connection, frame: frames.ClientFrame) -> bool:
-        """Tell whether the frame has to wait: too much of its kind is underway, or there is a recovery, or the session
-        is moving to another connection point, during which its subscriptions must not change."""
+        """Return whether a request must wait.
+
+        Requests wait during a recovery, while too many of their kind are pending, and while the session is moving to
+        another connection point, because its subscriptions must not change then.
+        """
         parts = self._parts
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
@@ -61,7 +64,7 @@ class ClientRequests:
         return False
 
     def waits_for_filter(self, connection: Connection) -> bool:
-        """Tell whether the frame that has to wait does so for the budget of filters, or for their worker."""
+        """Return whether the connection is blocked by the filter parsing budget or by the parser's worker process."""
         return self._parts.filter_work.holds(connection.number) or self._parts.filter_parsing.holds(connection.number)
 
     def handle(self, connection: Connection, frame: frames.ClientFrame) -> bool:

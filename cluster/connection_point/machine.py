@@ -1,18 +1,14 @@
-"""The connection point: clients' sessions at the edge of the cluster.
+"""The connection point's state machine, which serves the clients at the edge of the cluster.
 
-    what comes in                       who decides what it means
-    ---------------------------------   --------------------------------------------------------------------------
-    a client's bytes                    turns, then client_requests: login, publication_intake, subscription_intake, ...
-    messages of other slices            peer_messages: notification_intake, publication_intake, view_changes, ...
-    the end of a round                  the writers below, in this order: to access points, to clients, to disk, to
-                                        exit points
-    time, and what is on disk           each part that waits for it
+    event                     handled by
+    -----------------------   ----------------------------------------------------------------------------
+    bytes from a client       the client's endpoint, then `Turns` and `ClientRequests`
+    a message from a slice    `PeerMessages`
+    the end of a round        flushes, in this order: to access points, clients, the disk and exit points
+    a tick, a completed write each part that waits for it
 
-What goes out is gathered in `Output`, in order. This file passes each event on, and does what concerns several
-parts: rounds, time, and the end of a connection.
-
-Order: publications and subscription changes of a client go to one access point, in the order they came
-(`forwarder.py`).
+This module dispatches events and coordinates the work that spans several parts: rounds, timers and the end of a
+connection. The parts append their instructions to `Output`.
 """
 
 from __future__ import annotations
@@ -64,11 +60,14 @@ from cluster.messages.ids import SESSION_MASK
 
 HOUSEKEEPING_MS = 1000
 MQTT = "mqtt"
-"""`ClientConnected.protocol` of MQTT clients."""
 
 
 class ConnectionPoint:
-    """The machine. `slot` and `incarnation` are its own; `config` gives the limits; `key` as the gate takes it."""
+    """The state machine of one connection point.
+
+    Args:
+        key: The secret key for the login `Gate`.
+    """
 
     def __init__(self, slot: int, incarnation: int, config: Config, key: bytes = b"") -> None:
         parts = self.parts = Parts(slot, incarnation, config, key, self._gone)
@@ -126,7 +125,7 @@ class ConnectionPoint:
         self.answered = parts.answered
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
         match event:
             case ClientBytes():
@@ -225,12 +224,12 @@ class ConnectionPoint:
             self._out.append(Again())
 
     def _retire(self, epoch: int) -> None:
-        """Take note that a view change is over; if this connection point is not in the new view, send all it owes."""
+        """Finish a view change. If this connection point is not in the new view, flush all its pending messages."""
         self.parts.barrier.former = None
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._membership.view is not None and self._membership.slot not in self._membership.view.connection_points:
             self.parts.run_tokens.hurry()
-            self._end_round()  # what was gathered is owed as well
+            self._end_round()  # include the batches of the current round
             self._out.append(Flush())
 
     def _tick(self, now_ms: int) -> None:
@@ -268,7 +267,7 @@ class ConnectionPoint:
         self._totals.tick(now_ms - former_ms)
 
     def _gone(self, connection: Connection) -> None:
-        """Forget a connection that has ended, and its session; a durable session stays, without a connection."""
+        """Clean up after a closed connection. Its session ends too, unless the session is durable."""
         parts = self.parts
         self._publish_will(connection)
         self._turns.remove(connection.number)
@@ -299,15 +298,14 @@ class ConnectionPoint:
         parts.client_departure.see_emptied()
 
     def _publish_will(self, connection: Connection) -> None:
-        """Publish what a client has left for its sudden end, if it did not end by itself and its user may still be
-        here."""
+        """Publish the client's MQTT will, unless the client disconnected cleanly or its user has been removed."""
         frames = connection.endpoint.connection_ended()
         if frames and self._gate.permission(connection.permission.user, connection.guest) is not None:
             for frame in frames:
                 self._client_requests.handle(connection, frame)
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and what is held at the moment."""
+        """Return the counters and the current gauge values."""
         parts = self.parts
         return self.counters | {
             **self._totals.gauges(),

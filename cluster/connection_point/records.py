@@ -36,64 +36,60 @@ TURN_US = 1000
 
 @dataclass(slots=True)
 class Connection:
-    """A client's socket.
-
-    since_ms:   when it was accepted; heard_ms: when something last came. Both on the clock of Tick.
-    partial_ms: since when the last frame is incomplete; None if it is complete.
-    backlog:    frames that wait for the client's turn. An SDK frame stays encoded until then.
-    allowance:  microseconds of work left in this round; below 0 if a frame cost more: the next rounds make up for it.
-    address, certificate_name: see ClientConnected.
-    is_judged:  the login is being judged, or refused and not told yet; frames wait.
-    permission: what the client may do, once it is known who it is.
-    guest:      what its token or the directory has granted; see `LoggedIn`.
-    counted:    the user among whose connections it is counted, though there may be no users meanwhile; "" for none.
-    is_renamed: the client id that counts is not the one in its Hello.
-    ends_ms:    when the login ends, on the clock of Tick; None for never.
-    is_mqtt:    the client speaks MQTT, here or at a connection point that forwards it.
-    publishes_after: the journal's portion that must be on disk before the next Publish is taken.
-    home:       where the client's durable session lives, if that is another connection point.
-    asked:      the Hello of a client whose durable session is not here; frames wait until the coordinator says where.
-    waits:      the next frame has to wait: too many changes are underway, or there is a recovery.
-    full_ms:    since when the client has not read what was written; None while it reads.
-    paused:     the socket is not read.
-    ended:      the socket is closed; frames that had come before are still handled.
-    now_us:     when the last bytes came, microseconds since 1970.
-    is_translated: its frames are made in this process, from MQTT, which has a keep-alive of its own; it is not pinged.
-    checked_ms: when its deadlines were last looked at.
-    pongs:      how many Pings are not answered.
-    pinged:     when that Ping went out, the client had been told that everything up to this sequence is acknowledged;
-                its Pong will show that it knows. None if no Pong is awaited for that.
-    """
+    """The state of one client connection. Times in `_ms` are on the Tick clock."""
 
     number: int
     endpoint: ClientEndpoint
     since_ms: int
+    """When the connection was accepted."""
     heard_ms: int
+    """When the client last sent data."""
     partial_ms: int | None = None
+    """When the incomplete frame started to arrive; None if there is none."""
     session: Session | None = None
     backlog: Sequence[frames.ClientFrame | bytes] = ()
+    """Frames that wait for the client's turn. An SDK frame stays encoded until then."""
     allowance: int = TURN_US
+    """Microseconds of work left in this round. A negative value is paid off in the following rounds."""
     address: str = ""
     certificate_name: str = ""
     is_authenticating: bool = False
+    """The credentials are being checked, or their refusal is being delayed. Frames wait meanwhile."""
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
+    """The rights granted by a token or by the directory service."""
     counted: str = ""
+    """The user whose connection limit this connection counts against; "" for none."""
     is_renamed: bool = False
+    """The effective client id differs from the one in Hello."""
     ends_ms: int | None = None
+    """When the login expires; None for never."""
     is_mqtt: bool = False
+    """The client speaks MQTT, directly or through a connection point that forwards it."""
     publishes_after: int = 0
+    """The journal batch that must be on disk before the next Publish is handled."""
     home: int | None = None
+    """The slot of the connection point that stores the client's durable session, if it is another one."""
     asked: frames.Hello | None = None
+    """The client's Hello, while the coordinator is being asked where its durable session is stored."""
     waits: bool = False
+    """The next frame is blocked, for example by a recovery or by too many pending subscription changes."""
     full_ms: int | None = None
+    """When the socket's write buffer filled up; None while the client keeps reading."""
     paused: bool = False
+    """Reading from the socket is paused."""
     ended: bool = False
+    """The socket is closed, but the backlog is still being handled."""
     now_us: int = 0
+    """When the last frames arrived, in microseconds since 1970."""
     is_translated: bool = False
+    """The client has an MQTT socket here. MQTT has its own keep-alive, so the client is not pinged."""
     checked_ms: int = 0
+    """When the connection's timeouts were last checked."""
     pongs: int = 0
+    """The number of unanswered Pings."""
     pinged: int | None = None
+    """The last sequence reported as acknowledged before the pending Ping. The Pong proves that the client read it."""
 
     @property
     def awaits_login(self) -> bool:
@@ -129,51 +125,48 @@ class PendingChange:
 
 @dataclass(slots=True)
 class ClientPublications:
-    """What a client publishes, on its present connection.
-
-    key:               names the client as a publisher to other layers.
-    next_sequence:     the sequence that its next publication must have; None before the first.
-    acknowledged:      everything up to this sequence is. told: the client was told so up to here, with its credit.
-    settled:           the client is known to have read that everything up to this sequence is acknowledged.
-    awaited:           the last publication of which the client is to be told at once.
-    is_mqtt:           its publications are made by the broker, of MQTT messages.
-    untold_bytes:      payload that is acknowledged, and the client has not been told.
-    told_window, told_window_bytes: the window that the client was last told.
-    credit_upto:       the last sequence that any window has allowed.
-    standing:          how large the window may be that its conduct allows; see `publisher_credit.py`.
-    earned_window:     how far its window has grown since it connected.
-    budget:            of its user, or of what was refused; None if nothing limits it.
-    unacknowledged:    the run, lengths and payload of each Publish frame that is not acknowledged, as others get it.
-    sizes:             the bytes of each of these frames' payload, as the client has sent it; `flight_bytes` in all.
-    refused:           those of them that the user's role does not allow.
-    kept_any:          it has published something with valid_for.
-    not_kept:          (sequence, reason) of what could not be kept as valid; told with its acknowledgement.
-    settled_in:        the journal's portion that must be on disk before anything more is acknowledged.
-    claimed_in:        the last claim for replacing keys, which must be complete before.
-    """
+    """The publishing state of a client's current connection. Sequences are cumulative."""
 
     key: int = 0
+    """Identifies the publisher to the other layers."""
     next_sequence: int | None = None
+    """The sequence that the next publication must have; None before the first."""
     acknowledged: int = 0
+    """The last sequence that an exit point has acknowledged."""
     reported: int = 0
+    """The last sequence sent to the client in an Acknowledged frame."""
     settled: int = 0
+    """The last sequence whose acknowledgement the client has certainly read, and so will not resend."""
     awaited: int = 0
+    """The last sequence whose acknowledgement must be reported without delay."""
     is_mqtt: bool = False
     unreported_bytes: int = 0
+    """Payload bytes that are acknowledged but not yet reported to the client."""
     granted_window: int = 0
+    """The window last sent to the client, in publications."""
     granted_window_bytes: int = 0
     credit_upto: int = 0
+    """The highest sequence that any granted window has allowed."""
     standing: int = 0
+    """A cap on the window that shrinks when publications are rejected; see `publisher_credit.py`."""
     earned_window: int = 0
+    """The slow-start cap on the window, which grows with each accepted publication."""
     budget: PublishingBudget | None = None
+    """The rate limiter for the user, or for this client's rejected publications; None if there is no limit."""
     unacknowledged: list[tuple[Run, bytes, bytes]] = field(default_factory=list)
+    """The run, lengths and payload of each unacknowledged Publish frame, as forwarded to the access point."""
     sizes: list[int] = field(default_factory=list)
+    """The payload size of each unacknowledged frame as the client sent it. `flight_bytes` is their sum."""
     flight_bytes: int = 0
     refused: RefusedPublications = field(default_factory=RefusedPublications)
     kept_any: bool = False
+    """The client has published with `valid_for`, so its acknowledgements may have to wait for the disk."""
     not_kept: list[tuple[int, str]] = field(default_factory=list)
+    """(sequence, reason) of publications that could not be kept as valid, until their acknowledgement is sent."""
     settled_in: int = 0
+    """The journal batch that must be on disk before further acknowledgements."""
     claimed_in: int = 0
+    """The last claim on a replacing key that must complete before further acknowledgements."""
 
 
 class AskedSubscription(NamedTuple):

@@ -1,26 +1,28 @@
-"""MQTT 3.1.1 and 5: packets, and what its topics, payloads and subscriptions are in our terms. In reading order:
+"""MQTT 3.1.1 and 5: the packet codec, and the translation between packets and the connection point's frames.
 
-reasons      reason codes, and the error for a peer that breaks the protocol
-packets      the fifteen packets as values
-fields       integers, strings and binary data, out of bytes and into them
-properties   the table of MQTT 5's properties, and the code that follows it
-reader       what a connection received -> packets; the quick way for PUBLISH
-decoding     the body of any other packet -> the packet
-encoding     packets -> bytes
-topics       topics and topic filters: their rules, and both as attributes and filters
-payloads     topic and payload -> attributes, and back
-subscription_text    the text of a subscription, which may hold a filter on the content
+reasons             reason codes, and the error for protocol violations
+packets             the fifteen packet types
+fields              reads and writes integers, strings and binary data
+properties          reads and writes MQTT 5 properties
+reader              splits a byte stream into packets, and decodes PUBLISH
+decoding            decodes all other packets
+encoding            encodes packets
+topics              validates and matches topics, and converts topic filters to content filters
+payloads            converts topics and payloads to attributes, and back
+subscription_text   parses a subscription's text, which may include a content filter
 
-connection   one client: its packets <-> the frames that a connection point knows; it uses
-link         what goes to either side, and what both have agreed on
-publishing   PUBLISH -> Publish, and acknowledgements back
-plain_reading        the usual PUBLISH of a device -> a publication, at less cost
-receipts     QoS 2 from the client, over the connections of a kept session
-subscribing  SUBSCRIBE -> Subscribe, and answers back
-portions     how much text of subscriptions is read before other clients have their turn
-delivering   Notify -> PUBLISH
-plain_delivery       the same for the usual notifications, at less cost
-rule_results the message for what a subscription's rule tells
-system_messages      the broker's own figures below $SYS
-exchanges    PUBLISH on its way to the client, its acknowledgements, and both over the connections of a kept session
+connection          the state machine of one client, which uses the modules below
+link                the connection's output buffers and negotiated settings
+publishing          converts PUBLISH to Publish, and returns the acknowledgements
+plain_reading       a fast decoder for a device's typical PUBLISH
+receipts            deduplicates incoming QoS 2 messages in a persistent session
+subscribing         converts SUBSCRIBE to Subscribe, and returns the replies
+parse_budget        limits how many topic filters are parsed in one turn
+delivering          converts Notify to PUBLISH
+plain_delivery      a fast encoder for typical notifications
+rule_results        formats the results of a subscription's rule
+system_messages     formats the broker's metrics under $SYS
+exchanges           tracks outgoing PUBLISH packets until they are acknowledged
+
+Numbers in brackets, such as [3.1.2-8], cite normative statements of the MQTT 5.0 standard.
 """

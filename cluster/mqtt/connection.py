@@ -1,20 +1,19 @@
-"""One MQTT client, as the connection point sees any other: its packets become frames, and frames become packets.
+"""The state machine of one MQTT client. It translates the client's packets to frames, and frames to packets.
 
-    client                                connection point
-    CONNECT                   Hello                           its user, password and client id; the gate judges
-    CONNACK                   Welcome, or Bye
-    PUBLISH                   Publish                         `publishing.py`
+    packet                    frame                           module
+    CONNECT                   Hello
+    CONNACK                   Welcome, Bye
+    PUBLISH (incoming)        Publish                         `publishing.py`
     PUBACK, PUBREC            Acknowledged
     SUBSCRIBE, UNSUBSCRIBE    Subscribe, Unsubscribe          `subscribing.py`
     SUBACK, UNSUBACK          Done, Refused
-    PUBLISH                   Notify, NotifyValid             `delivering.py`
+    PUBLISH (outgoing)        Notify, NotifyValid             `delivering.py`
     PUBACK, PUBCOMP           Consumed, Settle                `exchanges.py`
-                              Ping, Pong                      answered here; the client has its own PINGREQ
-    DISCONNECT                Move                            the client is to come back elsewhere
-    DISCONNECT                Goodbye
+    DISCONNECT (outgoing)     Move, Bye
+    DISCONNECT (incoming)     Goodbye
 
-So limits, permissions, turns, queues and recoveries are the same for all clients. A kept session is a durable one: what
-its client has not acknowledged comes again, under the same packet identifiers.
+So MQTT and SDK clients share the same limits, permissions, scheduling, queues and recovery. A persistent MQTT session
+is a durable session: unacknowledged messages are redelivered under the same packet identifiers.
 """
 
 from __future__ import annotations
@@ -81,10 +80,10 @@ from cluster.wire.frames import (
 )
 
 BEHIND: Final = 100
-"""Packets that may wait before the client's socket is no longer read. At first it is, as PINGREQ must be answered."""
+"""Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
 
 DELIVERIES: Final = 1 << 30
-"""How often a kept session may offer a message: MQTT knows no end of it."""
+"""The `max_deliver` of a persistent session. It is effectively unlimited, because MQTT has no redelivery limit."""
 
 _ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 _NO_IDENTIFIERS: Final = KeptIdentifiers({}, {}, [])
@@ -104,7 +103,7 @@ _BYES = {
     "redirect": Reason.SERVER_UNAVAILABLE,
     "unavailable": Reason.SERVER_UNAVAILABLE,
 }
-"""Code of Bye -> reason of CONNACK or DISCONNECT."""
+"""The reason code in CONNACK or DISCONNECT for each Bye code."""
 
 _IN_CONNACK = {
     Reason.KEEP_ALIVE_TIMEOUT: Reason.UNSPECIFIED_ERROR,
@@ -117,37 +116,31 @@ _IN_DISCONNECT = {
     Reason.CLIENT_IDENTIFIER_NOT_VALID: Reason.NOT_AUTHORIZED,
     Reason.SERVER_UNAVAILABLE: Reason.SERVER_BUSY,
 }
-"""What each of the two packets says in place of reasons that the other one alone may have."""
+"""Substitutes for reason codes that the standard does not allow in CONNACK or in DISCONNECT."""
 
 
 class TickTime(msgspec.Struct, gc=False):
-    """The time of a tick; 0 until it has come. All reads between two ticks share that of the later one.
+    """The time of the next Tick, which is 0 until that Tick occurs.
 
-    With the earlier one, a client would count as silent for as long as this process has stood still.
+    Reads are stamped with the next Tick rather than the previous one. Otherwise a stall of this process would count as
+    silence of the client.
     """
 
     now_ms: int = 0
 
 
 class MqttConnection:
-    """One client's connection.
-
-    link:     what is to be carried to either side.
-    hello:    with which the client logs in; None before CONNECT.
-    keeps:    its session is to outlive the connection.
-    _kept_s:  for how long, without a connection; 0 for not at all.
-    _welcomed, _listed: the Welcome of a kept session, and how many of its subscriptions are still to come.
-    _resumed: those that have come and are not read yet. _deferred: frames that wait until they are, else None.
-    _identifiers: what a kept session has stored, until the client is let in.
-    _waiting: packets that wait: for Welcome, or for credit. _has_answers: acknowledgements may be among them.
-    _is_idle: the client is logged in, no packet waits, and none is incomplete.
-    _heard:   the tick after the last read. _partial_ms: since when a packet is incomplete, on the clock of Tick.
-    """
+    """Translates one client's packets to frames and back, and enforces its keep-alive."""
 
     def __init__(
         self, number: int, settings: MqttSettings, topics: KnownTopics, payloads: PayloadReader, *, has_users: bool
     ) -> None:
-        """number: differs for each connection. has_users: client ids get the user's name before them."""
+        """Create the state for a new connection.
+
+        Args:
+            number: Unique for each connection.
+            has_users: Logins are required, so client ids are prefixed with the user name.
+        """
         self._number = number
         self._settings = settings
         self._has_users = has_users
@@ -161,34 +154,45 @@ class MqttConnection:
         self._connect: ConnectPacket | None = None
         self._assigned = ""
         self.hello: Hello | None = None
+        """The login frame; None before CONNECT."""
         self.is_persistent = False
+        """The client uses a persistent session."""
         self._is_in = self._is_idle = self._has_answers = False
         self._welcomed: Welcome | None = None
         self._listed = 0
+        """How many of a resumed session's subscriptions are still to arrive in Held frames."""
         self._identifiers = _NO_IDENTIFIERS
+        """A persistent session's stored packet identifiers, until CONNACK is sent."""
         self._waiting: deque[Packet | BrokenStream] = deque()
+        """Packets that wait for Welcome or for credit."""
         self._resumed: list[tuple[int, str]] = []
+        """A resumed session's subscriptions that are not parsed yet."""
         self._deferred: list[ServerFrame] | None = None
+        """Frames held back until the resumed subscriptions are parsed; None if none need to be."""
         self._expiry_s = 0
+        """The session expiry interval; 0 ends the session with the connection."""
         self._heard: TickTime | None = None
+        """The first Tick after the last read."""
         self._partial_ms: int | None = None
+        """When the incomplete packet was first noticed, on the Tick clock."""
 
     @property
     def waits_to_publish(self) -> bool:
-        """Whether the client is logged in, and packets wait for credit."""
+        """Whether the client is logged in and has packets that wait to be handled."""
         return self._is_in and bool(self._waiting)
 
     @property
     def is_behind(self) -> bool:
-        """Whether so much waits that the socket should not be read."""
+        """Whether so many packets wait that reading from the socket should pause."""
         return len(self._waiting) > BEHIND and not self.link.is_over
 
     # From the client ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes, now_us: int, next_tick: TickTime | None = None) -> bool:
-        """Take bytes that came from the client; return whether there may be something to `take`.
+        """Handle bytes from the client. Return False if they have at most added frames to `link.to_broker`.
 
-        next_tick: the keep-alive counts from it; without one, from the next call of `tick`.
+        Args:
+            next_tick: The keep-alive restarts at this Tick; by default, at the next call of `tick`.
         """
         link = self.link
         link.now_us = now_us
@@ -212,7 +216,7 @@ class MqttConnection:
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client)
 
     def _work(self) -> None:
-        """Handle the packets that wait, as far as that is possible now."""
+        """Handle the waiting packets in order, until one is blocked."""
         waiting, link = self._waiting, self.link
         first = len(link.to_broker)
         try:
@@ -222,7 +226,7 @@ class MqttConnection:
                     self._break(packet)
                     break
                 if self._connect is not None and not self._is_in:
-                    break  # what follows CONNECT waits for the answer
+                    break  # packets after CONNECT wait for CONNACK
                 if isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
                         self._take_answers()
@@ -243,7 +247,7 @@ class MqttConnection:
         self._exchanges.flush()
 
     def _take_answers(self) -> None:
-        """Handle the acknowledgements behind a publication that waits, so that a slowed client goes on receiving."""
+        """Handle acknowledgements queued behind a blocked PUBLISH, so that a throttled client keeps receiving."""
         if self._has_answers:
             self._has_answers = False
             answers = [packet for packet in self._waiting if isinstance(packet, _ANSWERS)]
@@ -252,7 +256,7 @@ class MqttConnection:
                 self._handle(packet)
 
     def _break(self, broken: BrokenStream) -> None:
-        """End the connection, as the client broke the protocol."""
+        """Close the connection after a protocol violation."""
         link = self.link
         if self._is_in:
             link.end(broken.reason)
@@ -282,7 +286,7 @@ class MqttConnection:
             raise protocol_error("AUTH without an authentication method in CONNECT")
 
     def _login(self, packet: ConnectPacket) -> None:
-        """Say Hello for the client."""
+        """Translate CONNECT to Hello."""
         link = self.link
         if self._connect is not None:
             raise protocol_error("a second CONNECT")
@@ -299,7 +303,7 @@ class MqttConnection:
         self._connect = packet
         self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
         self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
-        # Another one for each connection: nothing that an earlier one has published is taken for a repetition.
+        # Each connection gets a new instance, so its publications are not mistaken for an earlier one's duplicates.
         instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
         client_id = packet.client_id
         if not client_id:
@@ -311,7 +315,7 @@ class MqttConnection:
         self._expiry_s = (
             min(asked_s, self._settings.expiry_s_max) if packet.version == 5 else self._settings.expiry_s_max
         )
-        # A session that was kept is taken up even if it is to end with this connection.
+        # A stored session is resumed even if it will end with this connection.
         self.is_persistent = not packet.clean_start or asked_s > 0
         window = min(RECEIVE_WINDOW, self._exchanges.in_flight_max) if self.is_persistent else RECEIVE_WINDOW
         self.hello = Hello(
@@ -331,7 +335,7 @@ class MqttConnection:
         link.to_broker.append(self.hello)
 
     def _leave(self, packet: DisconnectPacket) -> None:
-        """Let the client go."""
+        """Handle the client's DISCONNECT."""
         assert self._connect is not None, "DISCONNECT before CONNECT"
         expires_s = packet.properties.session_expiry_interval
         if expires_s and not self._connect.properties.session_expiry_interval:
@@ -347,7 +351,7 @@ class MqttConnection:
     # From the connection point ------------------------------------------------------------------------------------
 
     def handle_frame(self, frame: ServerFrame) -> None:
-        """Take a frame for the client."""
+        """Handle a frame from the connection point."""
         if self.link.is_over:
             return
         if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
@@ -379,7 +383,7 @@ class MqttConnection:
             self._listed -= len(frame.subscriptions)
             self._see_welcomed()
         elif isinstance(frame, Move):
-            # A device can't be in two places at once; this one would be disconnected half a minute later.
+            # An MQTT client cannot hold two connections during a move, so disconnect it now rather than in 30 s.
             self.link.end(Reason.USE_ANOTHER_SERVER, "this connection point is about to leave")
         elif isinstance(frame, Bye):
             self._bye(frame)
@@ -389,7 +393,7 @@ class MqttConnection:
             self._work()
 
     def _see_welcomed(self) -> None:
-        """Let the client in, if all that its session holds is known and read."""
+        """Send CONNACK once Welcome has arrived and all resumed subscriptions are parsed."""
         if self._welcomed is None or self._listed > 0:
             return
         assert self._connect is not None, "Welcome before Hello"
@@ -408,7 +412,7 @@ class MqttConnection:
         assert self._connect is not None, "Welcome before Hello"
         assert self.hello is not None, "Welcome before Hello"
         self._is_in = True
-        # The password has done its work, and is not kept as long as the connection.
+        # Do not keep the password in memory while the connection lasts.
         self._connect = msgspec.structs.replace(self._connect, password=None)
         self.hello = msgspec.structs.replace(self.hello, password="")
         present = frame.resumed and not self._connect.clean_start
@@ -427,12 +431,12 @@ class MqttConnection:
             session_expiry_interval=self._expiry_s if self._expiry_s != asked_s else None,
         )
         if not self.link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
-            self.link.is_over = True  # the client takes no packet that is long enough to let it in
+            self.link.is_over = True  # even CONNACK exceeds the client's Maximum Packet Size
         elif self.is_persistent:
             self._keep(self.hello.instance, self._connect.will, present=present)
 
     def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
-        """Shorten a keep-alive that is too long, and return it; else None. Only MQTT 5 can tell a client so."""
+        """Cap an MQTT 5 client's keep-alive at the configured maximum. Return the new value, or None if unchanged."""
         longest_s = self._settings.keep_alive_s
         if connect.version < 5 or not longest_s or 0 < connect.keep_alive <= longest_s:
             return None
@@ -440,13 +444,13 @@ class MqttConnection:
         return longest_s
 
     def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
-        """Take up the packet identifiers of a kept session, and leave the will with it."""
+        """Restore a persistent session's packet identifiers, and store the will in the session."""
         kept, self._identifiers = self._identifiers if present else _NO_IDENTIFIERS, _NO_IDENTIFIERS
         self._subscribing.is_persistent = self._exchanges.is_persistent = True
         self._exchanges.resume(kept.sent, kept.gone)
         self._publishing.receipts = Receipts(self.link, instance, kept.received)
         delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
-        # Before other requests, which may have to wait.
+        # Put the will first, since other requests may be blocked.
         self.link.to_broker.insert(0, SetWill(self._publishing.detach_will(instance), delay_s, begins_anew=not present))
 
     def _bye(self, frame: Bye) -> None:
@@ -458,7 +462,9 @@ class MqttConnection:
         self.link.is_over = True
 
     def send_metrics(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
-        """Write the broker's figures that are new to the client, if it reads; arguments as for `system_messages`."""
+        """Send new `$SYS` metrics, unless the socket's write buffer is full. See `system_messages` for the
+        arguments.
+        """
         subscriptions = self._subscribing.below_system_topics()
         self.link.wants_metrics = bool(subscriptions)
         if not self._exchanges.is_held and not self.link.is_over:
@@ -466,17 +472,20 @@ class MqttConnection:
                 self._exchanges.write(packet)
 
     def hold(self, full: bool) -> None:
-        """Report nothing as taken while the client does not read, so that no more is sent for it."""
+        """Withhold receive credit while the socket's write buffer is full, so that no more notifications are sent."""
         self._exchanges.is_held = full
         self._exchanges.flush()
 
     # Time, and the end --------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int, *, is_read: bool = True) -> None:
-        """End a connection that was silent for longer than it said, or does not end a packet; called once a
-        second, unless `has_no_deadline` says that there is no need.
+        """Close the connection if its keep-alive or the timeout for an incomplete packet has expired.
 
-        is_read: the socket is open and being read. While it is not, the client cannot meet a deadline, so both restart.
+        Call this once a second, unless `has_no_deadline` returns True.
+
+        Args:
+            is_read: The socket is open and not paused. Otherwise both timeouts restart, since the client cannot meet
+                them.
         """
         if self._heard is None or not is_read:
             self._heard = TickTime(now_ms)
@@ -491,21 +500,21 @@ class MqttConnection:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
     def has_no_deadline(self, until_ms: int) -> bool:
-        """Tell whether `tick` has nothing to do up to this time, as long as nothing but plain publications come."""
+        """Return whether `tick` can be skipped until this time, provided that `received` keeps returning False."""
         if not self._is_idle or self._connect is None or self._heard is None:
             return False
         return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive
 
     def will_frames(self) -> list[ClientFrame]:
-        """Return what is published as the client is gone: its will, unless it has said DISCONNECT."""
+        """Return the frames that publish the client's will; none if the client disconnected cleanly."""
         return [] if self.hello is None else self._publishing.take_will(self.hello.instance)
 
     def goodbye(self) -> Goodbye:
-        """Return what ends the connection, and says what becomes of the session."""
+        """Return the frame that ends the connection and either keeps or ends the session."""
         return Goodbye(self.is_persistent and not self._expiry_s, self._expiry_s if self.is_persistent else 0)
 
     def take(self) -> tuple[list[ClientFrame], bytes]:
-        """Return what is to be carried to the connection point, and to the client."""
+        """Remove and return the buffered frames for the connection point and bytes for the client."""
         link = self.link
         frames, link.to_broker = link.to_broker, []
         data, link.to_client = b"".join(link.to_client), []

@@ -1,7 +1,7 @@
-"""The body of one packet -> the packet, for all but PUBLISH.
+"""Decodes every packet type except PUBLISH.
 
-Strict: what the standard's numbered statements forbid is refused, with the reason that it names. Numbers in brackets
-are those of MQTT 5.0; 3.1.1 has the same rules.
+Decoding is strict: a violation of the standard raises ViolationError with the reason code that the standard names.
+Numbers in brackets refer to MQTT 5.0; 3.1.1 has the same rules.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from cluster.mqtt.properties import read_properties
 from cluster.mqtt.reasons import RETURN_CODES, Reason, ViolationError, malformed, protocol_error
 
 _LEVELS = {(b"MQIsdp", 3): 3, (b"MQTT", 4): 4, (b"MQTT", 5): 5}
-"""A CONNECT's protocol name and level -> version."""
+"""The version for each protocol name and level in CONNECT."""
 
 _ANSWERS: dict[int, type[PubackPacket | PubrecPacket | PubrelPacket | PubcompPacket]] = {
     PacketType.PUBACK: PubackPacket,
@@ -56,13 +56,15 @@ REASONS: dict[int, frozenset[int]] = {
     ),
     PacketType.AUTH: frozenset((0x00, 0x18, 0x19)),
 }
-"""Reasons that a packet may give."""
+"""The reason codes allowed in each packet type."""
 
 
 def decode(first: int, body: bytes, version: int) -> Packet:
-    """Return a packet other than PUBLISH. Raises ViolationError, which tells the reason that the peer is to get.
+    """Decode a packet other than PUBLISH. Raises ViolationError with the reason code for the peer.
 
-    first: the packet's first byte, its flags already checked. version: does not count for a CONNECT, which says it.
+    Args:
+        first: The packet's first byte, whose flags are already validated.
+        version: The connection's version; ignored for CONNECT, which declares it.
     """
     kind = first >> 4
     if kind in _ANSWERS:
@@ -87,7 +89,7 @@ def decode(first: int, body: bytes, version: int) -> Packet:
 
 
 def protocol_of(body: bytes) -> tuple[bytes, int, int]:
-    """Return protocol name and level of a CONNECT, and where its next field begins."""
+    """Return the protocol name and level of a CONNECT, and the offset of the next field."""
     name, at = fields.read_binary(body, 0, len(body))
     if name not in (b"MQTT", b"MQIsdp"):
         raise malformed("the protocol's name is not MQTT")  # [3.1.2-1]
@@ -234,7 +236,7 @@ def _granted(body: bytes, version: int, kind: PacketType) -> SubackPacket | Unsu
 
 
 def _outcome(body: bytes, at: int, version: int, kind: PacketType) -> tuple[Reason, Properties]:
-    """Return reason and properties at the end of a packet; the standard lets a packet leave out both if all is well."""
+    """Read the reason code and properties at the end of a packet. Both may be omitted on success."""
     stop = len(body)
     if at == stop:
         return Reason.SUCCESS, NO_PROPERTIES

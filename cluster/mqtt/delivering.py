@@ -1,8 +1,8 @@
-"""What one client receives: Notify and NotifyValid -> PUBLISH.
+"""Converts one client's Notify and NotifyValid frames to PUBLISH packets.
 
-A client gets each publication once, with the identifiers of all its subscriptions that match, and the highest QoS of
-them; Home Assistant and Node-RED would act several times on several copies. A subscription that carries its filter in
-front of the topics gets a copy of its own, as its topic differs, and so does a shared one.
+A client gets one copy of each publication, with the identifiers and the highest QoS of all matching subscriptions. With
+several copies, Home Assistant and Node-RED would act several times. A shared subscription gets its own copy, and so
+does a subscription with a `where/FILTER/` prefix, because its topic differs.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
 
 RECEIVE_WINDOW = 1000
-"""Notifications that may wait here for the client."""
+"""Maximum number of notifications in flight from the connection point to one MQTT connection."""
 
 _SHARED_RULE = PUBLISHER_PREFIX + SHARED_PREFIX
 
@@ -37,9 +37,9 @@ _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]
 
 
 class Delivering:
-    """Makes the packets for one client's notifications; `exchanges` sends them.
+    """Builds the packets for one client's notifications, and passes them to `Exchanges`.
 
-    A notification is known by its position in a kept session, else by 1.
+    A notification is identified by its position in a persistent session. In other sessions the position is always 1.
     """
 
     def __init__(self, link: MqttLink, subscribing: Subscribing, exchanges: Exchanges) -> None:
@@ -48,7 +48,7 @@ class Delivering:
         self._exchanges = exchanges
 
     def notify(self, frame: Notify) -> None:
-        """Deliver what the subscriptions match."""
+        """Deliver the notifications in a frame."""
         matches = struct.unpack(f"<{len(frame.matches) // 4}I", frame.matches)
         numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
         positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * len(matches)
@@ -77,7 +77,7 @@ class Delivering:
             first += count
 
     def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: Sequence[int]) -> list[bytes]:
-        """Return the packets of the frame's plain notifications, and no bytes for each other one."""
+        """Encode the notifications that `plain_delivery.py` can handle. Return empty bytes for each of the others."""
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
             return [b""] * len(matches)
         if len(numbers) != len(matches):
@@ -86,7 +86,7 @@ class Delivering:
         return plain_packets(frame.payload, numbers, self._subscribing, self._link)
 
     def notify_valid(self, frame: NotifyValid) -> None:
-        """Deliver what is retained."""
+        """Deliver the retained messages for a new subscription."""
         at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
@@ -109,18 +109,18 @@ class Delivering:
         mark: int,
         facts: Facts | None,
     ) -> dict[str, PublishPacket]:
-        """Return the packets for a notification, named as in `_copies`. mark: as in `Notify.redelivered`."""
+        """Return a notification's packets by copy name. `mark` holds the flags of `Notify.redelivered`."""
         topic, content = _message(attributes, publisher)
         if topic.startswith(BROKER_TOPICS):
-            return {}  # a client of the SDK must not pass for the broker
+            return {}  # an SDK client must not impersonate the broker
         by_number = self._subscribing.by_number
         if facts is not None and numbers[0] in by_number:
-            # The publisher of a shared rule's result is the rule, whose name is no topic of a reading.
+            # A shared rule publishes its results under its own name, which is not the topic of any reading.
             is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
             of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
             topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
-        # What was published since the subscription was open is given too, if it came before all that was there.
+        # The initial messages may include some published after subscribing. Only earlier ones get the retain flag.
         retained = mark & GIVEN > 0 and any(
             not held.since_us or time_us <= held.since_us for held in map(by_number.get, numbers) if held is not None
         )
@@ -128,7 +128,7 @@ class Delivering:
         if expires_s is not None:
             waited_s = max(self._link.now_us - time_us, 0) // 1_000_000
             expires_s -= waited_s
-            # Only a message that has waited expires [3.3.2-5]: one with the interval 0 reaches those who are there.
+            # A message expires only if it has waited [3.3.2-5], so an interval of 0 still reaches online clients.
             if expires_s <= 0 and (waited_s or retained):
                 return {}
         packets = {}
@@ -145,7 +145,7 @@ class Delivering:
         return packets
 
     def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[MqttSubscription]]:
-        """Return the subscriptions that get the publication, by `Held.copy_name`."""
+        """Group the subscriptions that receive a publication by `MqttSubscription.copy_name`."""
         copies: dict[str, list[MqttSubscription]] = {}
         for number in numbers:
             named = self._subscribing.by_number.get(number)
@@ -178,7 +178,7 @@ class Delivering:
 
 
 def _shared_facts(frame: Notify | NotifyValid, place: int, run: int, attributes: dict[str, Any]) -> Facts | None:
-    """Take the facts out of the attributes of a shared rule's result, which stands at this place in the frame."""
+    """Extract the facts from the attributes of a shared rule's result, which has the index `place` in the frame."""
     return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * place)[0], attributes)
 
 
@@ -190,7 +190,7 @@ def _attributes_of(publication: bytes) -> dict[str, Any]:
 
 
 def _message(attributes: dict[str, Any], publisher: str) -> tuple[str, Content]:
-    """Return topic and content of a publication. What the SDK has published becomes JSON, with QoS 1."""
+    """Return a publication's topic and content. An SDK publication becomes JSON with QoS 1."""
     content = take_content(attributes)
     if content is None:
         own_topic, payload = message_of(attributes, publisher)

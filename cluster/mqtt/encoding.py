@@ -1,4 +1,4 @@
-"""Packets -> bytes, and what a peer is told that broke the protocol."""
+"""Encodes packets as bytes."""
 
 from __future__ import annotations
 
@@ -32,14 +32,13 @@ from cluster.mqtt.properties import write_properties
 from cluster.mqtt.reasons import RETURN_CODES, Reason, ViolationError
 
 _short_head = struct.Struct(">BBH").pack
-"""A first byte, a length below 128, and a two byte integer."""
+"""Packs a packet's first byte, a remaining length below 128, and a two-byte integer."""
 
 
 def encode(packet: Packet, version: int) -> bytes:
-    """Return a packet's bytes in the connection's version.
+    """Encode a packet for a protocol version. Raises ViolationError for a string longer than 65,535 bytes.
 
-    What 3.1.1 has no place for is left out; a packet that it does not have at all gives no bytes: AUTH, and a CONNACK
-    with a reason that it can't say. Raises ViolationError for a string of more than 65,535 bytes.
+    Before MQTT 5, unsupported fields are omitted. AUTH, and a CONNACK whose reason has no return code, yield no bytes.
     """
     if isinstance(packet, PublishPacket):
         return encode_publish(packet, version)
@@ -84,7 +83,7 @@ def encode(packet: Packet, version: int) -> bytes:
 
 
 def encode_publish(packet: PublishPacket, version: int) -> bytes:
-    """Return the bytes of a PUBLISH."""
+    """Encode a PUBLISH."""
     topic = packet.topic.encode()
     if len(topic) > 65_535:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a topic of {len(topic)} bytes; MQTT carries 65535")
@@ -100,14 +99,16 @@ def encode_publish(packet: PublishPacket, version: int) -> bytes:
 
 
 def encode_plain_puback(packet_id: int) -> bytes:
-    """Return the bytes of a PUBACK for success, which are the same in all versions."""
+    """Encode a successful PUBACK, which is the same in all versions."""
     return _short_head(0x40, 2, packet_id)
 
 
 def encode_refusal(broken: BrokenStream, version: int, *, connected: bool) -> bytes:
-    """Return what is written to a peer that broke the protocol, before its connection is closed.
+    """Return the bytes to send after a protocol violation, before closing the connection.
 
-    version: 0 if it was not learnt. connected: whether the client has had its CONNACK.
+    Args:
+        version: 0 if unknown.
+        connected: CONNACK has already been sent.
     """
     if broken.silent or (not connected and version != 5 and broken.reason == Reason.MALFORMED_PACKET):
         return b""
@@ -132,7 +133,7 @@ def _outcome(
     kind: PacketType,
     version: int,
 ) -> bytes:
-    """Return reason and properties, as short as the standard lets them be."""
+    """Encode a reason code and properties in the shortest form that the standard allows."""
     if version < 5:
         return b""
     if packet.properties == NO_PROPERTIES and kind != PacketType.AUTH:

@@ -1,11 +1,11 @@
-"""The PUBLISH packets on their way to one client: packet identifiers, acknowledgements, topic aliases.
+"""Tracks the PUBLISH packets sent to one client: packet identifiers, acknowledgements and topic aliases.
 
-An exchange is a PUBLISH of QoS 1 with its PUBACK, or one of QoS 2 with PUBREC, PUBREL and PUBCOMP. A notification is
-reported to the connection point as taken when all its packets are written and their exchanges are complete.
+An exchange is a QoS 1 PUBLISH with its PUBACK, or a QoS 2 PUBLISH with its PUBREC, PUBREL and PUBCOMP. A notification
+is reported to the connection point as consumed when all its packets are written and their exchanges are complete.
 
-A kept session stores how far each exchange has got. The connection point offers the unsettled notifications again on
-the next connection, and each exchange goes on from there under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and
-PUBREL are written only after that step is on disk. Otherwise the message could come as a new one after a crash.
+A persistent session stores the state of each exchange. After a reconnect the connection point redelivers the unsettled
+notifications, and each exchange resumes under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and PUBREL are sent
+only once that step is on disk. Otherwise a crash could deliver the message again as a new one.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import SentMessage
 
 IN_FLIGHT_MAX = 100
-"""Exchanges that may be underway with a client that names no Receive Maximum."""
+"""Maximum number of exchanges in flight for a client that sets no Receive Maximum."""
 IDENTIFIERS = 65_535
 STORED = 4096
-"""Packet identifiers of a kept session beyond which those of complete exchanges are not stored."""
+"""When a persistent session uses more packet identifiers than this, completed exchanges are no longer stored."""
 CHANGES_PER_FRAME = 64
 ALIAS_BYTES = 1 << 20
-"""Memory for the topics that have an alias at one client, some 8,000 usual ones; others are always written out."""
+"""Memory limit for one client's topic aliases, enough for about 8,000 typical topics. Further topics get no alias."""
 
 _ALIAS_OVERHEAD_BYTES = 100
 _COMPLETE = 0
@@ -39,28 +39,18 @@ _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
 class _OpenNotification(msgspec.Struct):
-    """A notification that is not settled. position: in a kept session; 0 if the session does not have it any more.
-
-    unfinished: how many of its packets wait or are underway. packet_ids: of its complete exchanges that are stored.
-    """
+    """A notification that is not settled yet."""
 
     position: int
+    """Its position in a persistent session; 0 if the session no longer has it."""
     unfinished: int = 1
+    """How many of its packets are waiting or in flight."""
     packet_ids: list[int] = []
+    """The identifiers of its completed exchanges that are still stored."""
 
 
 class Exchanges:
-    """One client's outgoing publications.
-
-    underway_max: how many exchanges may be underway. aliases_max: how many topics may get a number.
-    is_kept:      the session outlives the connection. is_held: nothing is reported, as the client does not read.
-    _sent:        by packet identifier, all that are in use. _underway: those whose exchange runs on this connection.
-    _earlier:     position -> copy -> packet identifier, from earlier connections, until the notification comes again.
-    _waiting:     packets for which there is no room in _underway, with copy and notification.
-    _done:        positions of notifications that are taken and not reported; _freed: their packet identifiers.
-    _unstored:    changes of _sent that the connection point has not been told.
-    _blocked:     by request, in order, the packets that are written when it is done; under 0 until it has a number.
-    """
+    """The outgoing PUBLISH packets of one client."""
 
     def __init__(self, link: MqttLink) -> None:
         self._link = link
@@ -70,17 +60,24 @@ class Exchanges:
         self._aliases: dict[str, int] = {}
         self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = {}
+        """The state of every packet identifier in use."""
         self._in_flight: dict[int, _OpenNotification] = {}
+        """The exchanges that are active on this connection, by packet identifier."""
         self._earlier: dict[int, dict[int, int]] = {}
+        """Packet identifiers from earlier connections, by position and copy, until the notification is redelivered."""
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification]] = deque()
+        """Packets that wait for the Receive Maximum to allow them, each with its copy and notification."""
         self._done: list[int] = []
+        """Positions of finished notifications that are not yet reported. `_freed` has their packet identifiers."""
         self._freed: list[int] = []
         self._unstored: dict[int, SentMessage | None] = {}
+        """Changes to `_sent` that are not yet passed to the connection point."""
         self._blocked: dict[int, list[bytes]] = {}
+        """Packets that wait for a disk write, by request number; under 0 until the request is made."""
         self._consumed = self._last_id = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
-        """Take up the exchanges of earlier connections. gone: positions of notifications that will not come again."""
+        """Restore the exchanges of earlier connections. `gone` lists the positions that will not be redelivered."""
         self._sent.update(sent)
         for packet_id, one in sent.items():
             self._earlier.setdefault(one.position, {})[one.copy] = packet_id
@@ -90,7 +87,9 @@ class Exchanges:
     # Sending ------------------------------------------------------------------------------------------------------
 
     def send(self, position: int, packets: Mapping[str, PublishPacket]) -> None:
-        """Send the packets of a notification, which may be none. packets: by a name that is the same each time."""
+        """Send a notification's packets, if any. `packets` is keyed by copy names, which are stable across
+        redelivery.
+        """
         notification = _OpenNotification(position)
         earlier = self._earlier.pop(position, {})
         for name, packet in packets.items():
@@ -114,16 +113,16 @@ class Exchanges:
 
     @property
     def takes_plain(self) -> bool:
-        """Whether `send_plain` will do: topics get no aliases, and no exchange of an earlier connection is left."""
+        """Whether `send_plain` may be used: there are no topic aliases and no exchanges from earlier connections."""
         return not self.aliases_max and not self._earlier
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
-        """Send notifications that have one packet each, of QoS 0."""
+        """Send already encoded QoS 0 packets, one for each notification."""
         self._write_in_order(packets)
         self._done += positions
 
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
-        """End exchanges whose PUBLISH is not sent again. The client may hold an identifier of QoS 2 until PUBREL."""
+        """Finish exchanges whose PUBLISH is not resent. QoS 2 still needs PUBREL to free the client's identifier."""
         for packet_id in earlier.values():
             if self._sent[packet_id].due in (PacketType.PUBREC, PacketType.PUBCOMP):
                 notification.unfinished += 1
@@ -149,7 +148,7 @@ class Exchanges:
         return self._last_id
 
     def write(self, packet: PublishPacket) -> bool:
-        """Write a PUBLISH; return False for one that the client can't take, which is left out [3.1.2-25]."""
+        """Write a PUBLISH. Return False if it is skipped because it is too large for the client [3.1.2-25]."""
         link = self._link
         alias = self._aliases.get(packet.topic)
         known = alias is not None
@@ -161,7 +160,7 @@ class Exchanges:
         try:
             data = encode_publish(packet, link.version)
         except ViolationError:
-            return False  # with its echo, the topic has become too long
+            return False  # the `where/FILTER/` prefix has made the topic too long
         if link.limit and len(data) > link.limit:
             return False
         if alias is not None and not known:
@@ -171,16 +170,16 @@ class Exchanges:
         return True
 
     def _write_in_order(self, data: bytes) -> None:
-        """Write a packet behind those that wait for the disk."""
+        """Write a packet, after any packets that wait for a disk write."""
         (next(reversed(self._blocked.values())) if self._blocked else self._link.to_client).append(data)
 
-    # The client's answers -----------------------------------------------------------------------------------------
+    # Acknowledgements from the client -----------------------------------------------------------------------------
 
     def answered(self, came: PacketType, packet_id: int, reason: Reason) -> None:
-        """Take a PUBACK, PUBREC or PUBCOMP. Raises ViolationError where another one is due."""
+        """Handle a PUBACK, PUBREC or PUBCOMP. Raises ViolationError if the exchange expects a different packet."""
         goes_on = came == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
         if packet_id not in self._in_flight:
-            # An exchange of an earlier connection goes on when its notification comes again, not before.
+            # An exchange from an earlier connection resumes only when its notification is redelivered.
             if goes_on and packet_id not in self._sent:
                 self._link.write(PubrelPacket(packet_id))
             return
@@ -201,7 +200,7 @@ class Exchanges:
     def _complete(self, packet_id: int) -> None:
         notification = self._in_flight.pop(packet_id)
         if self.is_persistent and len(self._sent) <= STORED:
-            # Until the notification is settled it may come again, and this copy must be left out then.
+            # The notification can be redelivered until it is settled, and this copy must be skipped then.
             self._record(packet_id, msgspec.structs.replace(self._sent[packet_id], due=_COMPLETE))
             notification.packet_ids.append(packet_id)
         else:
@@ -217,7 +216,7 @@ class Exchanges:
     # The connection point -----------------------------------------------------------------------------------------
 
     def _record(self, packet_id: int, sent: SentMessage | None) -> None:
-        """Record how far an exchange has got; None frees its packet identifier."""
+        """Record the state of an exchange. None frees its packet identifier."""
         if sent is None:
             del self._sent[packet_id]
         else:
@@ -228,7 +227,7 @@ class Exchanges:
                 self._blocked.setdefault(0, [])
 
     def flush(self) -> None:
-        """Report what the client has taken since the last call, and then have the packet identifiers stored."""
+        """Report the finished notifications to the connection point, then request storage of changed identifiers."""
         if self._done and not self.is_held:
             self._settle()
         if self._unstored:
@@ -251,5 +250,5 @@ class Exchanges:
             self._record(self._freed.pop(), None)
 
     def stored(self, request: int) -> None:
-        """Write the packets that have waited for this request, if any have."""
+        """Write any packets that were waiting for this storage request."""
         self._link.to_client += self._blocked.pop(request, ())

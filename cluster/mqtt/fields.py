@@ -1,7 +1,7 @@
-"""The data types of MQTT's packets, out of bytes and into them (section 1.5 of the standard).
+"""Reads and writes the data types of MQTT packets (section 1.5 of the standard).
 
-A reader takes the bytes, where the field begins and where its packet or block ends, and returns the value and where
-the next field begins. What does not fit is a malformed packet.
+Each read function takes the bytes, the field's offset and the end of the enclosing packet or block. It returns the
+value and the next offset, and raises ViolationError if the field is malformed or truncated.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ _FORBIDDEN = re.compile(f"[{NOT_IN_TEXT}]")
 
 
 def read_byte(data: bytes, at: int, stop: int) -> tuple[int, int]:
-    """Read one byte."""
     if at >= stop:
         raise malformed("a packet ends within a field")
     return data[at], at + 1
@@ -39,7 +38,7 @@ def read_four(data: bytes, at: int, stop: int) -> tuple[int, int]:
 
 
 def read_variable(data: bytes, at: int, stop: int) -> tuple[int, int]:
-    """Read a variable byte integer, which must be as short as it can be [1.5.5-1]."""
+    """Read a variable byte integer, which must use the shortest encoding [1.5.5-1]."""
     value = 0
     for place in range(4):
         if at >= stop:
@@ -55,7 +54,7 @@ def read_variable(data: bytes, at: int, stop: int) -> tuple[int, int]:
 
 
 def read_binary(data: bytes, at: int, stop: int) -> tuple[bytes, int]:
-    """Read bytes that have their length in front."""
+    """Read length-prefixed bytes."""
     size, at = read_two(data, at, stop)
     if at + size > stop:
         raise malformed("a packet ends within a field")
@@ -63,22 +62,22 @@ def read_binary(data: bytes, at: int, stop: int) -> tuple[bytes, int]:
 
 
 def read_string(data: bytes, at: int, stop: int) -> tuple[str, int]:
-    """Read a string that has its length in front."""
-    begin = at + 2  # as `read_binary`, without its calls: a SUBSCRIBE may have 100,000 strings
+    """Read a length-prefixed UTF-8 string."""
+    begin = at + 2  # `read_binary` inlined, since a SUBSCRIBE may have 100,000 strings
     if begin > stop or (end := begin + (data[at] << 8 | data[at + 1])) > stop:
         raise malformed("a packet ends within a field")
     return text_of(data[begin:end]), end
 
 
 def read_pair(data: bytes, at: int, stop: int) -> tuple[tuple[str, str], int]:
-    """Read a name and a value."""
+    """Read a pair of strings: a name and a value."""
     name, at = read_string(data, at, stop)
     value, at = read_string(data, at, stop)
     return (name, value), at
 
 
 def text_of(value: bytes) -> str:
-    """Return the characters of a string on the wire; refuse those that no string may have."""
+    """Decode a UTF-8 string. Raises ViolationError if it is invalid or contains a forbidden character."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -89,22 +88,21 @@ def text_of(value: bytes) -> str:
 
 
 def write_byte(value: int) -> bytes:
-    """Return one byte."""
     return value.to_bytes(1, "big")
 
 
 def write_two(value: int) -> bytes:
-    """Return a two byte integer."""
+    """Encode a two-byte integer."""
     return value.to_bytes(2, "big")
 
 
 def write_four(value: int) -> bytes:
-    """Return a four byte integer."""
+    """Encode a four-byte integer."""
     return value.to_bytes(4, "big")
 
 
 def write_variable(value: int) -> bytes:
-    """Return a variable byte integer."""
+    """Encode a variable byte integer."""
     if value < 0x80:
         return value.to_bytes(1, "big")
     assert value <= VARIABLE_MAX, value
@@ -117,17 +115,17 @@ def write_variable(value: int) -> bytes:
 
 
 def write_binary(value: bytes) -> bytes:
-    """Return bytes with their length in front."""
+    """Encode bytes with a length prefix."""
     if len(value) > LENGTH_MAX:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a field of {len(value)} bytes; MQTT carries {LENGTH_MAX}")
     return len(value).to_bytes(2, "big") + value
 
 
 def write_string(value: str) -> bytes:
-    """Return a string with its length in front."""
+    """Encode a string with a length prefix."""
     return write_binary(value.encode())
 
 
 def write_pair(value: tuple[str, str]) -> bytes:
-    """Return a name and a value."""
+    """Encode a pair of strings: a name and a value."""
     return write_string(value[0]) + write_string(value[1])

@@ -1,7 +1,7 @@
-"""The fifteen packets of MQTT 3.1.1 and 5, as values.
+"""The fifteen packet types of MQTT 3.1.1 and 5, as immutable values.
 
-`version` is 3 (MQTT 3.1), 4 (3.1.1) or 5. Before 5 there are no properties and hardly any reasons: there `properties`
-is always NO_PROPERTIES, and a reason is SUCCESS where the packet can't carry one.
+`version` is 3 (MQTT 3.1), 4 (3.1.1) or 5. Before version 5, `properties` is always NO_PROPERTIES, and `reason` is
+SUCCESS in packets that cannot carry one.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from cluster.mqtt.reasons import Reason
 
 
 class PacketType(IntEnum):
-    """The upper four bits of a packet's first byte; WILL stands for the properties of a will, which is no packet."""
+    """The upper four bits of a packet's first byte. WILL is not a packet; it identifies a will's property block."""
 
     WILL = 0
     CONNECT = 1
@@ -35,7 +35,7 @@ class PacketType(IntEnum):
 
 
 class Properties(msgspec.Struct, frozen=True, kw_only=True):
-    """The properties of a packet of MQTT 5, under the standard's names; None is an absent one."""
+    """MQTT 5 properties, named as in the standard. None means that the property is absent."""
 
     payload_format_indicator: int | None = None
     message_expiry_interval: int | None = None
@@ -70,7 +70,7 @@ NO_PROPERTIES = Properties()
 
 
 class Will(msgspec.Struct, frozen=True):
-    """What is published for a client that goes without a word."""
+    """The message that the broker publishes if a client disconnects unexpectedly."""
 
     topic: str
     payload: bytes
@@ -93,7 +93,7 @@ class ConnectPacket(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnackPacket(msgspec.Struct, frozen=True):
-    """The server's answer to a login."""
+    """The server's reply to CONNECT."""
 
     session_present: bool = False
     reason: Reason = Reason.SUCCESS
@@ -101,7 +101,7 @@ class ConnackPacket(msgspec.Struct, frozen=True):
 
 
 class PublishPacket(msgspec.Struct, frozen=True, gc=False):
-    """A publication. packet_id is 0 for QoS 0, else 1 to 65535."""
+    """An application message. `packet_id` is 0 for QoS 0, otherwise 1 to 65535."""
 
     topic: str
     payload: bytes
@@ -113,7 +113,7 @@ class PublishPacket(msgspec.Struct, frozen=True, gc=False):
 
 
 class PubackPacket(msgspec.Struct, frozen=True):
-    """QoS 1: the publication has arrived."""
+    """Acknowledges a QoS 1 PUBLISH."""
 
     packet_id: int
     reason: Reason = Reason.SUCCESS
@@ -121,7 +121,7 @@ class PubackPacket(msgspec.Struct, frozen=True):
 
 
 class PubrecPacket(msgspec.Struct, frozen=True):
-    """QoS 2, first answer: the publication has arrived."""
+    """Acknowledges a QoS 2 PUBLISH."""
 
     packet_id: int
     reason: Reason = Reason.SUCCESS
@@ -129,7 +129,7 @@ class PubrecPacket(msgspec.Struct, frozen=True):
 
 
 class PubrelPacket(msgspec.Struct, frozen=True):
-    """QoS 2: the sender has forgotten the publication."""
+    """Confirms that a QoS 2 PUBLISH will not be retransmitted."""
 
     packet_id: int
     reason: Reason = Reason.SUCCESS
@@ -137,7 +137,7 @@ class PubrelPacket(msgspec.Struct, frozen=True):
 
 
 class PubcompPacket(msgspec.Struct, frozen=True):
-    """QoS 2, last answer: the packet identifier is free again."""
+    """Completes a QoS 2 exchange and frees its packet identifier."""
 
     packet_id: int
     reason: Reason = Reason.SUCCESS
@@ -145,20 +145,18 @@ class PubcompPacket(msgspec.Struct, frozen=True):
 
 
 class TopicRequest(msgspec.Struct, frozen=True, gc=False):
-    """One topic filter of a SUBSCRIBE; before MQTT 5 it has `qos` alone.
-
-    retain_handling: 0 sends retained messages, 1 sends them if the subscription is new, 2 sends none.
-    """
+    """One topic filter of a SUBSCRIBE, with its options. Before MQTT 5 the only option is `qos`."""
 
     topic_filter: str
     qos: int = 0
     no_local: bool = False
     retain_as_published: bool = False
     retain_handling: int = 0
+    """Whether to send retained messages: 0 always, 1 only for a new subscription, 2 never."""
 
 
 class SubscribePacket(msgspec.Struct, frozen=True):
-    """Topic filters to subscribe to, at least one."""
+    """A request to subscribe to one or more topic filters."""
 
     packet_id: int
     requests: tuple[TopicRequest, ...]
@@ -166,7 +164,7 @@ class SubscribePacket(msgspec.Struct, frozen=True):
 
 
 class SubackPacket(msgspec.Struct, frozen=True):
-    """The answer to a SUBSCRIBE: for each filter the granted QoS (0 to 2), or why not."""
+    """The reply to SUBSCRIBE, with the granted QoS or an error code for each topic filter."""
 
     packet_id: int
     reasons: tuple[Reason, ...]
@@ -174,7 +172,7 @@ class SubackPacket(msgspec.Struct, frozen=True):
 
 
 class UnsubscribePacket(msgspec.Struct, frozen=True):
-    """Topic filters to end, at least one."""
+    """A request to unsubscribe from one or more topic filters."""
 
     packet_id: int
     topic_filters: tuple[str, ...]
@@ -182,7 +180,7 @@ class UnsubscribePacket(msgspec.Struct, frozen=True):
 
 
 class UnsubackPacket(msgspec.Struct, frozen=True):
-    """The answer to an UNSUBSCRIBE; before MQTT 5 without reasons."""
+    """The reply to UNSUBSCRIBE. It has no reason codes before MQTT 5."""
 
     packet_id: int
     reasons: tuple[Reason, ...] = ()
@@ -190,36 +188,34 @@ class UnsubackPacket(msgspec.Struct, frozen=True):
 
 
 class PingreqPacket(msgspec.Struct, frozen=True):
-    """A client's sign of life."""
+    """A client's keep-alive ping."""
 
 
 class PingrespPacket(msgspec.Struct, frozen=True):
-    """The answer to it."""
+    """The reply to PINGREQ."""
 
 
 class DisconnectPacket(msgspec.Struct, frozen=True):
-    """The end of a connection; before MQTT 5 only clients send it, without a reason."""
+    """Ends a connection. Before MQTT 5, only clients send it and it has no reason code."""
 
     reason: Reason = Reason.SUCCESS
     properties: Properties = NO_PROPERTIES
 
 
 class AuthPacket(msgspec.Struct, frozen=True):
-    """A step of an extended authentication; MQTT 5 alone."""
+    """One step of MQTT 5 enhanced authentication."""
 
     reason: Reason = Reason.SUCCESS
     properties: Properties = NO_PROPERTIES
 
 
 class BrokenStream(msgspec.Struct, frozen=True):
-    """The peer broke the protocol: nothing behind it can be read, the connection must end. `text` says what was wrong.
-
-    silent: there is nobody to tell, as what came is no login.
-    """
+    """Marks a protocol violation in the stream. Nothing after it can be read, so the connection must be closed."""
 
     reason: Reason
     text: str
     silent: bool = False
+    """Close without a reply, because the stream did not start with CONNECT."""
 
 
 Packet = (

@@ -1,7 +1,7 @@
 """Limits how many topic filters an MQTT connection parses before other clients are served.
 
-One packet or kept session may hold a megabyte of filters, which takes seconds to read. So after each portion the
-connection says EndTurn, and reads no further text until that is answered.
+One packet or persistent session may hold a megabyte of filters, which takes seconds to parse. So the connection sends
+EndTurn after each chunk, and waits for the reply before it parses more.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from cluster.wire.frames import EndTurn
 
 CHUNK_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
-"""A portion is full with PORTION_CHARACTERS, where each text counts as TEXT_CHARACTERS more. It takes 3 to 6 ms."""
+"""The overhead, in characters, that each topic filter adds to a chunk. A full chunk takes 3 to 6 ms to parse."""
 USUAL_CHARACTERS = 100
-"""A topic filter longer than this costs the budget for filters a microsecond a character, also if it is refused."""
+"""A longer topic filter is charged to the filter budget at one microsecond per character, even if it is refused."""
 
 
 def chunk_size(lengths: Iterable[int]) -> int:
-    """Return how many topic filters to parse in one go, given the lengths of those that wait."""
+    """Return how many topic filters fit in one chunk, given the lengths of those that wait."""
     count = characters = 0
     for length in lengths:
         count += 1
@@ -30,7 +30,7 @@ def chunk_size(lengths: Iterable[int]) -> int:
 
 
 class ParseBudget:
-    """Counts what one client's connection has read. _request: the EndTurn that is not answered."""
+    """Counts the topic filter text that a connection has parsed in its current turn."""
 
     __slots__ = ("_characters", "_cost_us", "_link", "_request")
 
@@ -45,7 +45,7 @@ class ParseBudget:
         return self._request is not None
 
     def count(self, lengths: Iterable[int], *, is_free: bool = False) -> None:
-        """Count texts that were read, and end the turn if a portion is full. is_free: they take no budget."""
+        """Count parsed topic filters, and end the turn if the chunk is full. `is_free` spares the filter budget."""
         for length in lengths:
             self._characters += TEXT_CHARACTERS + length
             if length > USUAL_CHARACTERS and not is_free:
@@ -56,6 +56,6 @@ class ParseBudget:
             self._characters = self._cost_us = 0
 
     def done(self, request: int) -> None:
-        """Allow the next portion if the answered request is the connection's EndTurn."""
+        """Allow the next chunk if `request` is the pending EndTurn."""
         if request == self._request:
             self._request = None

@@ -1,19 +1,19 @@
-"""Topic and payload of MQTT -> attributes, which filters and the SDK know; and the way back.
+"""Converts an MQTT topic and payload to the attributes that filters and the SDK use, and back.
 
     topic home/kitchen, payload {"temperature": 23.2, "wind": {"speed": 3.5}, "tags": ["a"]}
         -> temperature = 23.2, wind.speed = 3.5, topic = "home/kitchen"
     topic home/kitchen/temperature, payload 21.7
         -> value = 21.7, topic = ...
 
-A JSON object gives its values, nested ones with dots; lists are no attributes. Any other JSON value, and a short text
-such as ON, is `value`. Anything else gives the topic alone. Nothing is ever refused: what can't be an attribute is left
-out and counted, and subscribers get the payload's bytes as they came.
+The members of a JSON object become attributes, with dotted names for nested objects. Lists are skipped. A JSON scalar,
+or a short text such as ON, becomes the attribute `value`. Any other payload yields only `topic`. No message is refused:
+values that cannot be attributes are skipped and counted, and subscribers receive the original payload.
 
-Rules in the configuration say more about some topics: the first whose `topic` matches counts.
+Configured rules customise this for some topics. The first rule whose `topic` matches applies.
 
-    topic: v3/{app}/devices/{device}/up     levels that become attributes; + and # as in MQTT, {name...} takes the rest
-    root: uplink_message.decoded_payload    the part of a JSON payload that has the readings
-    value: "{name}"                         what a payload of one value is called, here as the level {name} says
+    topic: v3/{app}/devices/{device}/up     {name} captures a level, {name...} the rest; + and # are wildcards
+    root: uplink_message.decoded_payload    the path to the readings in a JSON payload
+    value: "{name}"                         the attribute name for a scalar payload, here taken from the topic
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ NAME_BYTES = 256
 STRING_BYTES = 64 * 1024
 NESTING = 16
 TEXT_BYTES = 256
-"""How long a payload that is no JSON may be to count as a value."""
+"""Maximum size of a non-JSON text payload that becomes an attribute."""
 
 _INTEGER_LOWEST, _INTEGER_END = -(2**63), 2**64
 _KNOWN_TOPICS = 50_000
@@ -51,7 +51,7 @@ _decode_flat = msgspec.json.Decoder(dict[_FlatName, _FlatValue]).decode
 
 
 class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What the payloads of some topics mean; the text above has an example."""
+    """A configured rule for converting the payloads of matching topics; see the module's example."""
 
     topic: str
     root: str = ""
@@ -59,7 +59,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TopicMeaning(msgspec.Struct, frozen=True):
-    """What a topic says about its payloads: the attributes from its levels, and from where to take the others."""
+    """The result of applying a rule to a topic: the captured levels, the JSON root, and the name for a scalar."""
 
     attributes: dict[str, str]
     root: tuple[str, ...] = ()
@@ -70,10 +70,10 @@ _WITHOUT_RULE = TopicMeaning({})
 
 
 class _CompiledRule:
-    """A rule, ready to be matched with topics."""
+    """A payload rule whose topic pattern is compiled to a regular expression."""
 
     def __init__(self, rule: PayloadRule, number: int) -> None:
-        """number: of the rule, for errors."""
+        """Compile a rule. Raises ConfigError, which identifies the rule by `number`."""
         where = f"payload rule {number} ({rule.topic})"
         levels = rule.topic.split("/")
         pattern, names = [], []
@@ -95,7 +95,7 @@ class _CompiledRule:
             if name == "topic" or names.count(name) > 1 or len(name.encode()) > NAME_BYTES:
                 raise ConfigError(f"{where}: {{{name}}} is taken, or longer than {NAME_BYTES} bytes")
         text = "/".join(pattern)
-        # `a/#` matches `a` as well.
+        # `a/#` also matches `a`.
         self._pattern = re.compile(text.removesuffix("/.*") + "(?:/.*)?" if levels[-1] == "#" and levels[1:] else text)
         self._names = tuple(names)
         self._root = tuple(rule.root.split(".")) if rule.root else ()
@@ -105,7 +105,7 @@ class _CompiledRule:
             raise ConfigError(f"{where}: value names {sorted(unknown) or 'nothing'}, which is no level of the topic")
 
     def meaning(self, topic: str) -> TopicMeaning | None:
-        """Return what the rule says about a topic; None if it is not about it."""
+        """Apply the rule to a topic. Return None if the topic does not match."""
         found = self._pattern.fullmatch(topic)
         if found is None:
             return None
@@ -117,43 +117,49 @@ class _CompiledRule:
 
 
 class PayloadReader:
-    """Turns topics and payloads into attributes.
-
-    left_out: values that could not be attributes, so far: too many, too long, out of range, or set by the topic.
-    """
+    """Converts topics and payloads to attributes."""
 
     def __init__(
         self, rules: tuple[PayloadRule, ...] = (), attributes: int = ATTRIBUTES, string_bytes: int = STRING_BYTES
     ) -> None:
-        """attributes, string_bytes: the limits of a publication. Raises ConfigError for a rule that means nothing."""
+        """Compile the rules. Raises ConfigError for an invalid one.
+
+        Args:
+            attributes: Maximum number of attributes in a publication.
+            string_bytes: Maximum size of a string attribute.
+        """
         self.attributes_max = attributes
         self.string_bytes = string_bytes
         self.left_out = 0
+        """Counts values that were skipped as too many, too long, out of range or wrongly named."""
         self._rules = [_CompiledRule(rule, number) for number, rule in enumerate(rules, 1)]
-        # Of topics that came before; emptied when it holds _KNOWN_TOPICS.
+        # A cache by topic, which is cleared when it reaches _KNOWN_TOPICS entries.
         self._known: dict[str, TopicMeaning] = {}
         self._decode = msgspec.json.Decoder().decode
 
     def attributes(self, topic: str, payload: bytes, taken: int = 0) -> dict[str, Value]:
-        """Return the attributes of one publication; the caller owns them.
+        """Return a new dict with the attributes of one message.
 
-        topic: a valid one. taken: how many attributes the publication has besides.
+        Args:
+            topic: A valid topic name.
+            taken: The number of attributes that the caller will add, which count towards the limit.
         """
         meaning = self.meaning(topic) if self._rules else _WITHOUT_RULE
         capacity = self.attributes_max - len(meaning.attributes) - taken - 1
         found = None if meaning.root else self._read_flat(payload, capacity)
         if found is None:
             found = self._read(payload, meaning, capacity)
-        # Last, so that no payload can pretend another topic.
+        # Set these last, so that a payload cannot spoof its topic.
         if meaning.attributes:
             found |= meaning.attributes
         found["topic"] = topic
         return found
 
     def _read_flat(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
-        """Return the attributes of the usual payload, a flat JSON object of which nothing is left out; else None.
+        """Decode a flat JSON object that is within all limits. Return None for any other payload.
 
-        The decoder checks the limits, several times as fast as `_read`. Only an escape can put a null into a name.
+        This is several times faster than `_read`, because the decoder checks the limits. Payloads with a backslash are
+        excluded, since an escape could put a null character into a name.
         """
         if payload.rfind(b"{") != 0 or len(payload) > self.string_bytes or _BACKSLASH in payload:
             return None
@@ -164,7 +170,7 @@ class PayloadReader:
         return found if len(found) <= capacity and "topic" not in found else None
 
     def _read(self, payload: bytes, meaning: TopicMeaning, capacity: int) -> dict[str, Value]:
-        """Return the attributes of any payload, at most `room` of them."""
+        """Return at most `capacity` attributes of any payload."""
         found: dict[str, Value] = {}
         try:
             content: Any = self._decode(payload) if payload[:1] in _JSON_STARTS else _short_text(payload)
@@ -179,7 +185,7 @@ class PayloadReader:
         return found
 
     def meaning(self, topic: str) -> TopicMeaning:
-        """Return what the first matching rule says about a topic."""
+        """Apply the first matching rule to a topic."""
         return (self._known.get(topic) or self._meaning(topic)) if self._rules else _WITHOUT_RULE
 
     def _meaning(self, topic: str) -> TopicMeaning:
@@ -208,10 +214,10 @@ class PayloadReader:
                 self._add(prefix + key, value, found, capacity)
 
     def _add(self, name: str, value: Any, found: dict[str, Value], capacity: int) -> None:
-        """Add an attribute, if it can be one."""
+        """Add an attribute if its name and value are within the limits; otherwise count it as skipped."""
         kind = type(value)
         if kind is float:
-            fits = value - value == 0.0  # false for infinities alone
+            fits = value - value == 0.0  # false only for infinities
         elif kind is int:
             fits = _INTEGER_LOWEST <= value < _INTEGER_END
         elif kind is str:
@@ -224,7 +230,7 @@ class PayloadReader:
             and name not in found
             and len(found) < capacity
             and name != "topic"
-            and name[0] != "\0"  # the content's own names, see `wire/content.py`
+            and name[0] != "\0"  # reserved for the encoded payload, see `wire/content.py`
             and len(name) <= NAME_BYTES
             and (name.isascii() or len(name.encode()) <= NAME_BYTES)
         ):
@@ -234,7 +240,7 @@ class PayloadReader:
 
 
 def _short_text(payload: bytes) -> str | None:
-    """Return a payload that is a short text, as switches send ON or offline; None for any other."""
+    """Return the payload as text if it is short and printable, such as ON or offline; otherwise None."""
     if not 0 < len(payload) <= TEXT_BYTES:
         return None
     try:
@@ -245,9 +251,9 @@ def _short_text(payload: bytes) -> str | None:
 
 
 def message_of(attributes: Mapping[str, Value], client_id: str) -> tuple[str, bytes]:
-    """Return topic and payload under which MQTT subscribers get what a client of the SDK has published.
+    """Return the MQTT topic and JSON payload for an SDK publication.
 
-    The topic is its attribute `topic`, if that can be one, else `kittiwake/CLIENT_ID`. The payload is JSON.
+    The topic is the attribute `topic` if that is a valid topic name, otherwise `kittiwake/CLIENT_ID`.
     """
     topic = attributes.get("topic")
     if not is_topic(topic):

@@ -1,7 +1,7 @@
-"""The usual notifications -> the bytes of their PUBLISH packets, a whole frame at once.
+"""A fast encoder for typical notifications, which handles a whole Notify frame at once.
 
-A *plain* notification is a device's text without properties, for one subscription, with QoS 0. Its packet is the one
-that `delivering.py` and `exchanges.py` would make, in a fraction of the time; all others are left to those.
+A notification is *plain* if it has a text payload, no properties and QoS 0, and matches a single subscription. The
+resulting PUBLISH is identical to the one that `delivering.py` and `exchanges.py` would build.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from cluster.wire.content import CONTENT, CONTINUED, PLAIN_HEADS
 from cluster.wire.results import SHARED_ATTRIBUTE
 
 PLAIN_BYTES: Final = (1 << 14) - 1
-"""The longest plain packet; its length takes two bytes."""
+"""Maximum size of a plain packet, so that its remaining length fits in two bytes."""
 
 _NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
 _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
-"""Reads these four attributes and skips the others. A plain publication has the first two alone."""
+"""Decodes only these four attributes. A plain publication has just the first two of them."""
 
 _FIRST_BYTES = {
     (wants_qos, keeps_retain): {
@@ -38,7 +38,7 @@ _FIRST_BYTES = {
     for wants_qos in (False, True)
     for keeps_retain in (False, True)
 }
-"""By a subscription's options: how a content begins -> the first byte of its packet."""
+"""The first byte of a PUBLISH, by the subscription's options and then by the prefix of the encoded content."""
 
 _CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack
@@ -48,24 +48,23 @@ _long_head = struct.Struct(">BBBH").pack
 
 
 class _PacketForm(msgspec.Struct, gc=False):
-    """What all plain packets of a subscription have in common.
-
-    first_bytes: as in _FIRST_BYTES; empty if it gets no plain packets.
-    prefix:      the topic filter matches every usual topic that begins like this.
-    properties:  as they are written.
-    """
+    """The parts that are the same in all plain packets of one subscription."""
 
     first_bytes: dict[str, int]
+    """An entry of _FIRST_BYTES; empty if the subscription cannot use plain packets."""
     topic_filter: str = ""
     prefix: str = ""
+    """Every topic with this prefix matches the topic filter."""
     echo: bytes = b""
     properties: bytes = b""
 
 
 def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribing, link: MqttLink) -> list[bytes]:
-    """Return the packet of each notification; no bytes for one that is not plain.
+    """Return the encoded PUBLISH for each notification, or empty bytes if the notification is not plain.
 
-    payload: the publications, one behind the other. numbers: for each, its only subscription; -1 if it has several.
+    Args:
+        payload: The concatenated publications.
+        numbers: The matching subscription for each publication; -1 if there are several.
     """
     try:
         publications = decode(_parts, _array_head(_ARRAY, len(numbers)) + payload)
@@ -113,7 +112,7 @@ def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
     if properties and held.identifier:
         properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
     topics = held.asked.topic_filter
-    prefix = topics[:-1] if topics[-1] == "#" else "#"  # no topic begins with a wildcard
+    prefix = topics[:-1] if topics[-1] == "#" else "#"  # "#" is a prefix of no topic
     first_bytes = _FIRST_BYTES[held.options.qos > 0, held.options.retain_as_published]
     form = held.plain_form = _PacketForm(first_bytes, topics, prefix, held.asked.echo.encode(), properties)
     return form

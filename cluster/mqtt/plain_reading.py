@@ -1,8 +1,8 @@
-"""The usual packet of a device -> a publication, in one step.
+"""A fast decoder for a socket read that contains exactly one typical PUBLISH.
 
-A *plain* PUBLISH has QoS 0 or 1, a topic that came before, no properties, and a short payload of text. If a read holds
-one and nothing else, it is packed here, to the same bytes that `reader.py` and `publishing.py` would make in twice the
-time. Every other read is left to those, which also find what is wrong with it.
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no retain flag, no properties and a short text
+payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules handle all
+other reads, including malformed ones.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from cluster.mqtt.reader import KnownTopics
 from cluster.wire.content import CONTENT, PLAIN_HEADS
 
 PLAIN_PACKET_BYTES = 2048
-"""The longest payload that takes the direct path, on which a client does not wait for its turn."""
+"""Maximum size of a plain PUBLISH."""
 
 _HEADS = {0x30 | qos << 1: head for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2 and not retain}
-"""First byte of a plain PUBLISH -> how its content begins."""
+"""The prefix of the encoded content, by the first byte of a plain PUBLISH."""
 _QOS_1 = 0x32
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class PlainReader:
-    """Packs plain PUBLISH packets. _packet_bytes: up to this length, the content of a packet fits one attribute."""
+    """Decodes a plain PUBLISH and encodes its publication in one step."""
 
     __slots__ = ("_packet_bytes", "_payloads", "_publication_bytes", "_topics")
 
@@ -38,7 +38,7 @@ class PlainReader:
         self._packet_bytes = longest if settings.attributes > 1 else 0
 
     def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
-        """Return the publication and its packet identifier, 0 with QoS 0; None if `data` is no plain PUBLISH."""
+        """Return the packet and its encoded publication, or None if `data` is not exactly one plain PUBLISH."""
         try:
             head, size, at = _HEADS[data[0]], data[1], 2
             if size > 127:

@@ -1,7 +1,6 @@
-"""The 27 properties of MQTT 5: their numbers, types, packets and limits in one table, and the code that follows it.
+"""Reads and writes the 27 MQTT 5 properties, driven by one table of identifiers, types, packets and limits.
 
-An unknown property makes its packet malformed (2.2.2.2); one that comes twice or has a value out of its range is a
-protocol error.
+An unknown property makes a packet malformed (2.2.2.2). A repeated or out-of-range property is a protocol error.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from cluster.mqtt.reasons import Reason, ViolationError, malformed, protocol_err
 
 
 class FieldType(NamedTuple):
-    """How a value is read and written."""
+    """The functions that read and write one data type."""
 
     read: Callable[[bytes, int, int], tuple[Any, int]]
     write: Callable[[Any], bytes]
@@ -43,7 +42,7 @@ _ALL = (_WILL, _CONNECT, _CONNACK, _PUBLISH, _SUBSCRIBE, PacketType.UNSUBSCRIBE,
 
 
 class Property(NamedTuple):
-    """A row of the table. low, high: the range of a number, where it is narrower than its type's."""
+    """The definition of one property. `low` and `high` restrict the range of a numeric value."""
 
     number: int
     name: str
@@ -85,13 +84,13 @@ TABLE = (
 
 _ASKING = (_SUBSCRIBE, PacketType.UNSUBSCRIBE)
 _REPEATED = {"user_property", "subscription_identifier"}
-"""What may come more than once, and has a tuple as its value."""
+"""The properties that may occur more than once. Their values are tuples."""
 _BY_NUMBER = {row.number: row for row in TABLE}
 _OF_PACKET = {packet: tuple(row for row in TABLE if packet in row.packets) for packet in PacketType}
 
 
 def read_properties(data: bytes, at: int, stop: int, packet: PacketType) -> tuple[Properties, int]:
-    """Read the properties of a packet, with their length in front; return them and where the next field begins."""
+    """Read a length-prefixed property block. Return the properties and the offset of the next field."""
     size, at = fields.read_variable(data, at, stop)
     if size == 0:
         return NO_PROPERTIES, at
@@ -107,7 +106,7 @@ def read_properties(data: bytes, at: int, stop: int, packet: PacketType) -> tupl
         value, at = row.type.read(data, at, end)
         if packet not in row.packets:
             text = f"the property {row.name} does not belong to {packet.name}"
-            # The standard says malformed; Mosquitto, whose answers clients are tested with, for two packets alone.
+            # The standard calls this malformed. We follow Mosquitto, which does so only for SUBSCRIBE and UNSUBSCRIBE.
             raise malformed(text) if packet in _ASKING else protocol_error(text)
         if type(value) is int and (value < row.low or (row.high is not None and value > row.high)):
             raise protocol_error(f"{row.name} is {value}")
@@ -126,7 +125,7 @@ def read_properties(data: bytes, at: int, stop: int, packet: PacketType) -> tupl
 
 
 def write_properties(properties: Properties, packet: PacketType) -> bytes:
-    """Return the properties with their length in front. Those that the packet can't carry are left out."""
+    """Encode a length-prefixed property block, omitting properties that the packet type does not allow."""
     if properties is NO_PROPERTIES:
         return b"\0"
     written = []
@@ -141,6 +140,6 @@ def write_properties(properties: Properties, packet: PacketType) -> bytes:
 
 
 def check_alias(alias: int, maximum: int) -> None:
-    """Refuse a topic alias that is 0 or above what was announced [3.3.2-8, -9]."""
+    """Raise ViolationError for a topic alias that is 0 or above the announced maximum [3.3.2-8, -9]."""
     if not 0 < alias <= maximum:
         raise ViolationError(Reason.TOPIC_ALIAS_INVALID, f"topic alias {alias}, the highest allowed is {maximum}")

@@ -1,11 +1,10 @@
-"""What one client publishes: PUBLISH -> Publish, and the acknowledgements back.
+"""Converts one client's PUBLISH packets to Publish frames, and returns the acknowledgements.
 
-A publication's topic and payload become attributes, and both travel on as they came (`cluster/wire/content.py`). PUBACK
-and PUBREC mean what `ack="matched"` means: each subscriber has it in its queue. They are sent in the order of the
-publications. A client that may not send more for now waits: its packets do, and in the end its socket.
+The topic and payload become attributes, and the original payload travels with them (`cluster/wire/content.py`). PUBACK
+and PUBREC are sent in order and mean the same as `ack="matched"`: the message is in every subscriber's queue. When a
+client runs out of credit its packets wait, and eventually its socket is paused.
 
-A retained publication is valid until the next one with its topic, the replacing key: whoever subscribes gets it, at any
-connection point.
+A retained message becomes a valid publication with its topic as the replacing key.
 """
 
 from __future__ import annotations
@@ -49,50 +48,36 @@ _encode = msgspec.msgpack.Encoder().encode
 _pack_length = struct.Struct("<I").pack
 
 DIGEST_PREFIX = "topic:"
-"""Begins the replacing key of a topic that is too long to be one."""
+"""Prefix of the replacing key for a topic that is too long to be a key itself."""
 
 _NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
 _BROKERS_OWN = ("$SYS/", "$share/")
 _REFUSED = Reason.NOT_AUTHORIZED, ""
-"""What begins like this is the broker's own, and the answer to a client that publishes there."""
+"""The reply to a client that publishes to a reserved topic."""
 
 
 def retained_key(topic: str) -> str:
-    """Return the replacing key of what is retained at a topic: the topic, or a digest of one that is too long."""
+    """Return the replacing key for a retained message: its topic, or a digest if the topic is too long."""
     encoded = topic.encode()
     return topic if len(encoded) <= KEY_BYTES else f"{DIGEST_PREFIX}{sha256(encoded).hexdigest()}"
 
 
 class _Unanswered(msgspec.Struct, gc=False):
-    """A publication that is not acknowledged.
-
-    clearing: the request that must be done as well before the client gets its answer; 0 for none.
-    sequence: 0 if it was not passed on: it waits only for the answers before its own.
-    refused:  its topic is the broker's own.
-    """
+    """A QoS 1 or 2 message whose PUBACK or PUBREC has not been sent yet."""
 
     sequence: int
+    """0 if the message was not published, so its reply waits only for the earlier replies."""
     packet_id: int
     qos: int
     clearing: int = 0
+    """The Unpublish request that must also complete before the reply; 0 for none."""
     refused: bool = False
+    """The message has a reserved topic."""
 
 
 class MqttPublishing:
-    """One client's publications.
-
-    _window_upto:    the last sequence that the connection point takes for now; _window_bytes: of what is unanswered.
-    _unanswered:     in their order. _outcomes: of those that are acknowledged and still have to wait, by sequence.
-    _unlisted_upto, _unlisted_bytes: the last sequence and the size of unacknowledged publications of QoS 0 that took
-                     the direct path. They get no answer, so they are not in _unanswered.
-    _clearing:       requests underway that end a retained publication.
-    _to_be_released: packet identifiers of QoS 2 for which PUBREL has not come, and whether PUBREC was sent.
-    receipts:        the same over all connections of a kept session; None for another session.
-    _repeating:      request and packet identifier of a message of an earlier connection; later packets wait for it.
-    _batch:          publications that go into one frame, as they are acknowledged alike and valid for as long.
-    _packed:         the publication that waits for credit. _will: the one that is published at a sudden end.
-    """
+    """The incoming PUBLISH packets of one client."""
 
     def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
         self._link = link
@@ -103,18 +88,25 @@ class MqttPublishing:
         self._acknowledged = 0
         self._unanswered: list[_Unanswered] = []
         self._outcomes: dict[int, tuple[Reason, str]] = {}
+        """Error codes and texts, by sequence, for replies that wait for earlier ones."""
         self._clearing: set[int] = set()
+        """Pending Unpublish requests that remove a retained message."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
+        """The size of each unacknowledged publication, in order."""
         self._to_be_released: dict[int, bool] = {}
+        """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
+        """The request and packet identifier of a QoS 2 retransmission being republished. Later packets wait for it."""
         self.in_flight = 0
+        """The number of unfinished QoS 1 and 2 exchanges, which the Receive Maximum limits."""
         self._packed: tuple[PublishPacket, bytes] | None = None
+        """The packet that waits for credit, with its encoded publication."""
         self._will: tuple[PublishPacket, bytes] | None = None
 
     def allow(self, upto: int, window: int, window_bytes: int) -> None:
-        """Take what the connection point says may be sent."""
+        """Apply the credit that the connection point has granted."""
         self._window_upto = max(self._window_upto, upto + window)
         self._window_bytes = window_bytes
 
@@ -183,7 +175,7 @@ class MqttPublishing:
             self._to_be_released[packet.packet_id] = False
 
     def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
-        """Publish a QoS 2 message of an earlier connection again; only answer it if it is known to have arrived."""
+        """Republish a QoS 2 message from an earlier connection, or just reply if it is known to be acknowledged."""
         if earlier.is_acknowledged:
             self._await_answer(packet, 0)
             self._answer()
@@ -196,7 +188,7 @@ class MqttPublishing:
         receipts.await_acknowledgement(packet)
 
     def _pack(self, packet: PublishPacket) -> bytes:
-        """Return the publication: its content, and the attributes as far as there is room."""
+        """Encode a message as a publication. The payload's attributes are omitted if they make it too large."""
         settings = self._settings
         if packet.properties is NO_PROPERTIES:
             carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
@@ -235,7 +227,7 @@ class MqttPublishing:
     # Acknowledgements ---------------------------------------------------------------------------------------------
 
     def acknowledged(self, frame: Acknowledged) -> None:
-        """Take the connection point's acknowledgements."""
+        """Apply an Acknowledged frame, and send the replies that it completes."""
         self.allow(frame.upto, frame.window, frame.window_bytes)
         if (count := frame.upto - self._acknowledged) > 0:
             self._acknowledged = frame.upto
@@ -248,12 +240,12 @@ class MqttPublishing:
         for sequence, text in frame.not_kept:
             self._outcomes.setdefault(sequence, (Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"))
         self._answer()
-        if self._outcomes:  # those of unlisted publications are told to nobody
+        if self._outcomes:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}
             self._outcomes = {sequence: outcome for sequence, outcome in self._outcomes.items() if sequence in listed}
 
     def done(self, request: int, refusal: str = "") -> None:
-        """Take the end of a request, which may be another part's. refusal: why the client may not do that, or ""."""
+        """Handle the reply to a request, unless another part made it. `refusal` is the error text, or ""."""
         if self._repeating is not None and request == self._repeating[0]:
             self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
             self._repeating = None
@@ -289,7 +281,7 @@ class MqttPublishing:
     def _write_pubrec(self, packet_id: int, reason: Reason, text: str) -> None:
         self._link.write(PubrecPacket(packet_id, reason, self._link.explained(text)))
         if packet_id not in self._to_be_released:
-            return  # the client has sent PUBREL without waiting for this
+            return  # the client sent PUBREL without waiting for PUBREC
         if self.receipts is not None and reason == Reason.SUCCESS:
             self.receipts.acknowledged(packet_id)
         if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
@@ -301,7 +293,7 @@ class MqttPublishing:
             self.receipts.remove(packet_id)
 
     def release(self, packet_id: int) -> None:
-        """Take a PUBREL: the client will not send this publication again."""
+        """Handle a PUBREL, after which the client will not retransmit the message."""
         self.in_flight -= self._to_be_released.pop(packet_id, None) is not None
         if self.receipts is None:
             self._link.write(PubcompPacket(packet_id))
@@ -311,8 +303,7 @@ class MqttPublishing:
     # The will -----------------------------------------------------------------------------------------------------
 
     def keep_will(self, will: Will | None) -> None:
-        """Keep what is published if the client goes without a word, which needs no credit. Raises ViolationError if
-        it is too long, or for a topic of the broker's own."""
+        """Store the client's will. Raises ViolationError if it is too large or has a reserved topic."""
         if will is not None:
             if will.topic.startswith(_BROKERS_OWN):
                 raise ViolationError(Reason.TOPIC_NAME_INVALID, f"nobody publishes at {will.topic[:100]}")
@@ -320,19 +311,19 @@ class MqttPublishing:
             self._will = packet, self._pack(packet)
 
     def drop_will(self) -> None:
-        """Forget the will, as the client says goodbye."""
+        """Discard the will after a clean DISCONNECT."""
         self._will = None
 
     def detach_will(self, instance: int) -> DetachedPublication | None:
-        """Return the will, if there is one, for the connection point to publish later. instance: of the connection."""
+        """Remove and return the will, for storage in a persistent session. `instance` identifies the connection."""
         if self._will is None:
             return None
         (packet, data), self._will = self._will, None
-        # Under an instance of its own: a later sequence would make a repeated QoS 2 message look like a double.
+        # Use a separate instance. A later sequence would make a retransmitted QoS 2 message look like a duplicate.
         return DetachedPublication(instance ^ 1 << 63, 1, data, *_validity(packet))
 
     def take_will(self, instance: int) -> list[ClientFrame]:
-        """Return what publishes the will now, if there is one, as the last publication of this connection."""
+        """Remove the will, and return the frame that publishes it as this connection's last publication."""
         if self._will is None:
             return []
         (packet, data), self._will = self._will, None
@@ -346,7 +337,7 @@ def _merged(batch: list[Publish]) -> Publish:
 
 
 def _content(packet: PublishPacket) -> Content:
-    """Return what subscribers get unaltered."""
+    """Return the payload and properties that subscribers receive unchanged."""
     properties = packet.properties
     indicator = properties.payload_format_indicator
     return Content(
@@ -363,7 +354,7 @@ def _content(packet: PublishPacket) -> Content:
 
 
 def _validity(packet: PublishPacket) -> tuple[int, str]:
-    """Return for how long a publication is valid, in milliseconds, and its replacing key."""
+    """Return how long a message is retained, in milliseconds, and its replacing key."""
     if not packet.retain:
         return 0, ""
     key = retained_key(packet.topic)

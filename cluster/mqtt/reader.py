@@ -1,11 +1,9 @@
-"""The bytes of a connection -> packets.
+"""Splits a connection's byte stream into packets.
 
-A chunk from the socket may hold many packets, and a part of one. PUBLISH, which devices send nearly always, is cut out
-in one loop; a topic that came before is looked up by its bytes instead of being checked again. Everything else goes to
-`cluster/mqtt/decoding.py`. A packet that is too long, or whose first byte no packet can have, is refused
-before the rest of it has come.
+PUBLISH, by far the most frequent packet, is decoded here in one loop, with a cache of validated topics. `decoding.py`
+decodes all other packets. An oversized packet or an invalid first byte is refused before the rest arrives.
 
-A peer that breaks the protocol is expected trouble: the last packet returned is then a BrokenStream.
+A protocol violation does not raise an exception. Instead, the last item returned is a BrokenStream.
 """
 
 from __future__ import annotations
@@ -25,8 +23,7 @@ from cluster.mqtt.reasons import Reason, ViolationError, malformed, protocol_err
 
 _TO_SERVER = frozenset((0x10, 0x40, 0x50, 0x62, 0x70, 0x82, 0xA2, 0xC0, 0xE0, 0xF0))
 _TO_CLIENT = frozenset((0x20, 0x40, 0x50, 0x62, 0x70, 0x90, 0xB0, 0xD0, 0xE0, 0xF0))
-"""First bytes of packets that a server and a client may get, beside PUBLISH: the type above, its fixed flags below
-[2.1.3-1]."""
+"""The valid first bytes (type and fixed flags) of packets other than PUBLISH, for each direction [2.1.3-1]."""
 _CONNECT = 0x10
 _AUTH = 0xF0
 
@@ -37,23 +34,23 @@ _PUBLISH_FLAGS: dict[int, tuple[int, bool, bool]] = {
     for retain in (0, 1)
     if qos or not duplicate  # [3.3.1-2]
 }
-"""First byte of a PUBLISH -> (qos, retain, duplicate)."""
+"""(qos, retain, duplicate) for each valid first byte of a PUBLISH."""
 
 _KNOWN_TOPICS = 50_000
 _KNOWN_TOPIC_BYTES = 256
 
 
 class KnownTopics:
-    """Topic names that were checked, by their bytes; all connections of a process may share one.
+    """A cache of validated topic names, keyed by their bytes, that all connections of a process can share.
 
-    It is emptied when it holds 50,000 names, and never holds one of more than 256 bytes.
+    It holds names of up to 256 bytes, and is cleared when it reaches 50,000 entries.
     """
 
     def __init__(self) -> None:
         self.names: dict[bytes, str] = {}
 
     def check(self, name: bytes) -> str:
-        """Return a topic name's text. Raises ViolationError for one that no publication can have [3.3.2-2, 4.7.3-1]."""
+        """Decode and cache a topic name. Raises ViolationError if it is invalid [3.3.2-2, 4.7.3-1]."""
         text = text_of(name)
         if "+" in text or "#" in text:
             raise malformed("a publication's topic holds a wildcard")
@@ -65,13 +62,13 @@ class KnownTopics:
 
 
 class PacketReader:
-    """Cuts what one connection received into packets.
+    """Splits one connection's bytes into packets, buffering at most one incomplete packet.
 
-    packet_bytes: how long a packet may be, its first byte to its last; connect_bytes: the same for the login, as nobody
-    is known yet. topic_aliases: the Topic Alias Maximum that this side announced.
-    version: 0 on a server, until the client has said it in its CONNECT; a client gives the one that it speaks.
-
-    Holds at most one unfinished packet. `pending` is what it has of it, for a caller with a deadline.
+    Args:
+        packet_bytes: Maximum size of a packet, including its header.
+        connect_bytes: Maximum size of CONNECT, which arrives before authentication.
+        topic_aliases: The Topic Alias Maximum that this side has announced.
+        version: A client passes its version. A server passes 0, and learns the version from CONNECT.
     """
 
     def __init__(
@@ -90,19 +87,19 @@ class PacketReader:
         self._allowed = _TO_CLIENT if version else _TO_SERVER
         self._topics = topics if topics is not None else KnownTopics()
         self._aliases: dict[int, str] = {}
-        self._rest = bytearray()  # of a packet that is not complete; always shorter than _needed
+        self._rest = bytearray()  # the incomplete packet; always shorter than _needed
         self._needed = 0
         self._broken = False
 
     @property
     def pending(self) -> int:
-        """Bytes of a packet that is not complete yet."""
+        """The number of buffered bytes of an incomplete packet."""
         return len(self._rest)
 
     def feed(self, data: bytes) -> list[Packet | BrokenStream]:
-        """Take what the socket gave and return the packets that are complete.
+        """Add bytes from the socket, and return the complete packets.
 
-        The last one is a BrokenStream if the peer broke the protocol there; from then on nothing is read.
+        After a protocol violation the last item is a BrokenStream, and all further input is ignored.
         """
         if self._broken:
             return []
@@ -136,8 +133,7 @@ class PacketReader:
         return packets
 
     def _read_publications(self, data: bytes, at: int, packets: list[Packet | BrokenStream]) -> int:
-        """Append the PUBLISH packets that stand at `at`, one behind the other; return where the first other packet, or
-        the first unfinished one, begins."""
+        """Append the consecutive complete PUBLISH packets at offset `at`, and return the offset after them."""
         names = self._topics.names
         with_properties = self.version == 5
         limit = self.packet_bytes
@@ -191,7 +187,7 @@ class PacketReader:
         return at
 
     def _checked(self, properties: Properties, topic: str) -> str:
-        """Return the topic that a PUBLISH means, by its alias if it has one."""
+        """Validate a PUBLISH's properties, and return its topic with any alias resolved."""
         if properties.subscription_identifier and self._allowed is _TO_SERVER:
             raise protocol_error("a client's PUBLISH has a subscription identifier")  # [3.3.4-6]
         alias = properties.topic_alias
@@ -207,7 +203,7 @@ class PacketReader:
         return known
 
     def _read_connect(self, data: bytes, packets: list[Packet | BrokenStream]) -> int:
-        """Append the CONNECT with which a client begins; return where the next packet begins, 0 if it is unfinished."""
+        """Append the client's initial CONNECT. Return the offset after it, or 0 if it is incomplete."""
         if data[0] != _CONNECT:
             raise protocol_error("the first packet is no CONNECT")  # [3.1.0-1]
         begin, stop = self._body(data, 0, self.connect_bytes)
@@ -215,13 +211,13 @@ class PacketReader:
             return 0
         body = data[begin:stop]
         _, level, _ = protocol_of(body)
-        self.version = min(max(level, 3), 5)  # what this client understands, also if it is refused
+        self.version = min(max(level, 3), 5)  # also needed to encode a refusal
         packet = decode(_CONNECT, body, self.version)
         packets.append(packet)
         return stop
 
     def _read_other(self, data: bytes, at: int, packets: list[Packet | BrokenStream]) -> int:
-        """Append the packet at `at`, which is no PUBLISH or not complete; return where the next one begins."""
+        """Append the non-PUBLISH packet at offset `at`. Return the offset after it, or `at` if it is incomplete."""
         first = data[at]
         if first not in self._allowed and first not in _PUBLISH_FLAGS:
             raise self._unexpected(first)
@@ -236,7 +232,7 @@ class PacketReader:
         return stop
 
     def _unexpected(self, first: int) -> ViolationError:
-        """Return what is wrong with a first byte that no packet for this side has."""
+        """Return the error for a first byte that is invalid in this direction."""
         kind = first >> 4
         if kind == PacketType.PUBLISH:
             return malformed("a PUBLISH has QoS 3, or is a duplicate of QoS 0")
@@ -245,7 +241,7 @@ class PacketReader:
         return protocol_error(f"{PacketType(kind).name if kind else 'a packet of type 0'} must not come from this side")
 
     def _body(self, data: bytes, at: int, limit: int) -> tuple[int, int]:
-        """Return where the packet's body begins and ends; (0, 0) if it is not complete."""
+        """Return the start and end offsets of a packet's body, or (0, 0) if the packet is incomplete."""
         size, begin = self._length(data, at)
         if begin == 0:
             return 0, 0
@@ -258,7 +254,7 @@ class PacketReader:
         return begin, stop
 
     def _length(self, data: bytes, at: int) -> tuple[int, int]:
-        """Return the length behind a first byte, and where the body begins; (0, 0) if it is not complete."""
+        """Return a packet's remaining length and the offset of its body, or (0, 0) if the length is incomplete."""
         size = 0
         for place in range(4):
             where = at + 1 + place

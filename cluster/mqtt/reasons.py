@@ -1,7 +1,4 @@
-"""Reason codes of MQTT 5, and how a breach of the protocol is told.
-
-MQTT 3.1.1 has none of them: `RETURN_CODES` gives what its CONNACK can say instead.
-"""
+"""MQTT 5 reason codes, and the error for protocol violations."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from cluster.errors import CodecError
 
 
 class Reason(IntEnum):
-    """Why a request was refused or a connection ends; below 0x80 all is well."""
+    """An MQTT 5 reason code. Values below 0x80 indicate success."""
 
     SUCCESS = 0x00
     GRANTED_QOS_1 = 0x01
@@ -70,11 +67,11 @@ RETURN_CODES = {
     Reason.NOT_AUTHORIZED: 5,
     Reason.BANNED: 5,
 }
-"""What a CONNACK of 3.1.1 says; for any other reason the connection is closed without one."""
+"""The MQTT 3.1.1 CONNACK return code for each reason. Any other reason closes the connection without a CONNACK."""
 
 
 class ViolationError(CodecError):
-    """What a peer sent breaks the protocol; its connection ends with this reason."""
+    """The peer has violated the protocol, so its connection is closed with this reason code."""
 
     code = "mqtt"
 
@@ -85,10 +82,10 @@ class ViolationError(CodecError):
 
 
 def malformed(text: str) -> ViolationError:
-    """Return the error for bytes that can't be read as the standard says."""
+    """Return the error for a packet that cannot be parsed."""
     return ViolationError(Reason.MALFORMED_PACKET, text)
 
 
 def protocol_error(text: str) -> ViolationError:
-    """Return the error for a packet that can be read and must not come, or not like this."""
+    """Return the error for a packet that is well-formed but not allowed."""
     return ViolationError(Reason.PROTOCOL_ERROR, text)

@@ -1,12 +1,13 @@
-"""QoS 2 from the client of a kept session: each message is published once, whichever connection brings it.
+"""Publishes each incoming QoS 2 message of a persistent session exactly once, across connections.
 
-Before a message is passed on, its packet identifier is stored with the instance and sequence of its publication.
-If it comes again on a later connection, nobody knows how far the first copy has got: a crash may have lost it. So it is
-published again under the same instance and sequence, and the cluster leaves out the double, as it does for the SDK.
-A retained double would still replace a newer value of its topic. So the acknowledgement of a retained message is stored
-too, and from then on a repetition is only answered.
+Before a message is published, its packet identifier is stored with the publication's instance and sequence. If the
+client retransmits it on a later connection, the first copy may have been lost in a crash. So the message is published
+again with the same instance and sequence, and the cluster deduplicates it.
 
-PUBCOMP is written when the packet identifier is gone from the disk, since the client may use it again after that.
+A duplicate of a retained message would still replace a newer value. So the acknowledgement of a retained message is
+stored too, and later retransmissions get a reply without being published.
+
+PUBCOMP is sent only after the packet identifier is deleted from disk, since the client may then reuse it.
 """
 
 from __future__ import annotations
@@ -22,45 +23,45 @@ from cluster.wire.frames import KeepIdentifiers
 from cluster.wire.mqtt_state import ReceivedMessage
 
 STORED = 4096
-"""Packet identifiers without PUBREL; beyond them the oldest is forgotten. MQTT 3.1.1 sets no limit."""
+"""Maximum number of stored identifiers that await PUBREL; the oldest is evicted. MQTT 3.1.1 sets no limit."""
 
 
 class Receipts:
-    """The stored packet identifiers. instance: of the present connection.
-
-    _releasing: by request, the packet identifier whose PUBCOMP waits for it.
-    _retained:  packet identifiers of retained messages whose acknowledgement is to be stored.
-    """
+    """The stored packet identifiers of incoming QoS 2 messages. `instance` identifies the current connection."""
 
     def __init__(self, link: MqttLink, instance: int, received: Mapping[int, ReceivedMessage]) -> None:
         self._link = link
         self._instance = instance
         self._received = dict(received)
         self._releasing: dict[int, int] = {}
+        """For each pending deletion request, the packet identifier whose PUBCOMP waits for it."""
         self._retained: set[int] = set()
+        """Packet identifiers of retained messages whose acknowledgement is still to be stored."""
 
     def find(self, packet: PublishPacket) -> ReceivedMessage | None:
-        """Return how a message was published before; None if it is new.
+        """Return the record of a retransmitted message, or None if the message is new.
 
-        A device that has restarted may have lost its half of the session, and use the identifier for another message.
+        The checksum is compared because a restarted device may reuse an identifier for a different message.
         """
         earlier = self._received.get(packet.packet_id)
         return earlier if earlier is not None and earlier.checksum == _checksum(packet) else None
 
     def add(self, packet: PublishPacket, sequence: int) -> None:
-        """Have a new message's identifier stored; the connection point takes no Publish until it is on disk."""
+        """Store a new message's identifier. The connection point holds back further Publish frames until it is on
+        disk.
+        """
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
         received = self._received[packet.packet_id] = ReceivedMessage(self._instance, sequence, _checksum(packet))
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
     def await_acknowledgement(self, packet: PublishPacket) -> None:
-        """Take note that a message with a stored identifier is passed on, for the first time or again."""
+        """Remember to store the acknowledgement of this message, if it is retained."""
         if packet.retain:
             self._retained.add(packet.packet_id)
 
     def acknowledged(self, packet_id: int) -> None:
-        """Have the acknowledgement of a message stored, if the message is retained."""
+        """Store the acknowledgement of a message, if the message is retained."""
         if packet_id in self._retained:
             self._retained.remove(packet_id)
             received = msgspec.structs.replace(self._received[packet_id], is_acknowledged=True)
@@ -68,13 +69,13 @@ class Receipts:
             self._link.to_broker.append(KeepIdentifiers(0, received={packet_id: received}))
 
     def remove(self, packet_id: int, request: int = 0) -> None:
-        """Forget a packet identifier. request: as in KeepIdentifiers."""
+        """Delete a stored packet identifier. A non-zero `request` is confirmed once the deletion is on disk."""
         self._received.pop(packet_id, None)
         self._retained.discard(packet_id)
         self._link.to_broker.append(KeepIdentifiers(request, received={packet_id: None}))
 
     def release(self, packet_id: int) -> None:
-        """Take a PUBREL. One that is repeated, or for an unknown identifier, causes no write to the disk."""
+        """Handle a PUBREL. A repeated PUBREL, or one for an unknown identifier, causes no disk write."""
         if packet_id in self._received:
             request = self._link.new_request()
             self._releasing[request] = packet_id
@@ -83,7 +84,7 @@ class Receipts:
             self._link.write(PubcompPacket(packet_id))
 
     def stored(self, request: int) -> None:
-        """Write the PUBCOMP that has waited for this request, if one has."""
+        """Send the PUBCOMP that was waiting for this request, if any."""
         if request in self._releasing:
             self._link.write(PubcompPacket(self._releasing.pop(request)))
 

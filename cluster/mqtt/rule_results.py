@@ -1,7 +1,7 @@
-"""The MQTT message for what a subscription's rule tells (`cluster/folding/`).
+"""Formats the result of a subscription's rule (`cluster/folding/`) as an MQTT message.
 
-A reading that a rule lets through keeps its payload, so it can thin out a stream for a subscriber that knows nothing
-of rules. Any other result becomes JSON, as `kittiwake sub` prints it: MQTT 3.1.1 has no other place for the facts.
+A reading that passes through a rule keeps its payload, so a rule can thin out a stream without the subscriber noticing.
+Any other result becomes JSON, as printed by `kittiwake sub`, because MQTT 3.1.1 has no properties for its metadata.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _FACTS = frozenset(("$what", "$per", "$at", "$since", "$rank", "$late", "$initia
 
 
 def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -> Content:
-    """Return payload and properties of a result. reading: the content of the publication that the result is about."""
+    """Return a result's payload and properties. `reading` is the content of the publication that caused it."""
     result: dict[str, Any] = {"what": facts.what}
     if facts.key:
         result["per"] = facts.key[0] if len(facts.key) == 1 else facts.key
@@ -28,17 +28,18 @@ def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -
     result |= {name: value for name, value in optional.items() if value} | {"number": facts.number}
     properties = tuple((f"${name}", property_text(value)) for name, value in result.items())
     if facts.what in _READINGS and not facts.rank:
-        own = tuple(pair for pair in reading.user_property if pair[0] not in _FACTS)  # a publisher must not forge them
+        own = tuple(pair for pair in reading.user_property if pair[0] not in _FACTS)  # publishers must not forge these
         return msgspec.structs.replace(reading, user_property=properties + own)
-    # With the subscription's QoS: an alarm must not be lost because the reading behind it came with QoS 0.
+    # QoS 2 lets the subscription's QoS apply. An alarm must not be lost because its reading had QoS 0.
     payload = msgspec.json.encode(result | {"attributes": attributes})
     return Content(payload=payload, qos=2, is_text=True, content_type="application/json", user_property=properties)
 
 
 def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
-    """Return the topic of a result. topic: of its reading, "" without one; then `what` takes the wildcards' place.
+    """Return a result's topic: that of its reading, or else the topic filter with `facts.what` for each wildcard.
 
-    A reading that is let through keeps its topic, so it is not delivered if the topic filter does not match.
+    `topic` is the reading's topic, or "" if there is no reading. A reading that passes through a rule always keeps its
+    topic, and is not delivered if that does not match the topic filter.
     """
     if topic and ((facts.what in _READINGS and not facts.rank) or topic_matches(topic_filter, topic)):
         return topic
@@ -46,6 +47,6 @@ def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
 
 
 def property_text(value: object) -> str:
-    """Return a value as the text of a user property. Clients refuse control characters there."""
+    """Format a value for a user property. Control characters are escaped, because clients reject them."""
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
     return text if text.isprintable() else text.encode("unicode_escape").decode()

@@ -1,12 +1,13 @@
-"""What one client subscribes to: SUBSCRIBE and UNSUBSCRIBE -> Subscribe and Unsubscribe, and the answers back.
+"""Converts one client's SUBSCRIBE and UNSUBSCRIBE packets to frames, and returns the replies.
 
-MQTT knows a subscription by its text, the connection point by a number. Most clients subscribe to the same texts again
-on each connection. That updates the subscription under its number, so what is queued for it stays [3.8.4-4]. They also
-get what is retained once more, which the connection point gives to new subscriptions only: so a second one with the
-same filter is opened for that. Each publication still comes once, as a notification names all subscriptions that match.
+MQTT identifies a subscription by its text, and the connection point by a number. Subscribing to the same text again
+updates the subscription under its number, so its queued messages are kept [3.8.4-4]. The client must also get the
+retained messages again, but the connection point sends those only to new subscriptions. So a temporary *second
+subscription* with the same filter fetches them. This causes no duplicates, since one notification lists all matching
+subscriptions.
 
-A kept session has to find its subscriptions again, at a connection point that knows their filters alone. So the filter
-carries the client's text and options, behind an `or` that is never true.
+A durable session stores only filters. To restore a persistent session, the client's text and options are therefore
+embedded in the filter, in an `or` branch that is never true.
 """
 
 from __future__ import annotations
@@ -39,59 +40,60 @@ from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"
-"""What happens to a client that does not keep up: a telephone that sleeps must not hold up every sensor."""
+"""The overflow policy for MQTT subscribers. A sleeping phone must not block the sensors."""
 
 _REASONS = {
     FilterError.code: Reason.TOPIC_FILTER_INVALID,
     "too_many": Reason.QUOTA_EXCEEDED,
 }
-"""Code of Refused -> reason in SUBACK."""
+"""The SUBACK reason code for each error code of a Refused frame."""
 _NOT_PERMITTED = "never true: this user receives"
-"""How the reason begins if the permission rules a filter out; the code is that of any other bad filter."""
+"""Prefix of the refusal text when the user's permission excludes a filter. This case has no error code of its own."""
 _AT_LIMIT = "subscriptions are open"
-"""How the reason ends if the client may have no more subscriptions; too many shared rules have the same code."""
+"""Suffix of the refusal text at the subscription limit, which shares its error code with the limit on shared rules."""
 
 
 _CARRIED = " or not true and mqtt == "
-"""Between a filter and the client's text and options, as base64 in quotes."""
+"""Separates a filter from the embedded subscription text and options, which follow as a base64 string."""
 
 
 UNANSWERED = 100
-"""Requests to the connection point; beyond them, the client's next packet waits."""
+"""Maximum number of pending requests to the connection point before the client's next packet must wait."""
 
 
 class MqttSubscription(msgspec.Struct, eq=False):
-    """A subscription of an MQTT client.
-
-    number:     by which the connection point knows it. asked: what its text asks for.
-    identifier: the client's own number for it, 0 for none.
-    former:     the subscription with the same text that it replaces, until the connection point has answered.
-    is_open:    None until it has answered; False if it has refused.
-    figures:    below $SYS, the values that it was last told of. figures_turn: higher for one that was told later.
-    since_us:   when the connection point had opened it, microseconds since 1970; 0 while it has not.
-    """
+    """One subscription of an MQTT client."""
 
     number: int
+    """The number by which the connection point identifies it."""
     asked: TopicSubscription
     options: TopicRequest
     identifier: int = 0
+    """The MQTT 5 Subscription Identifier; 0 for none."""
     former: MqttSubscription | None = None
+    """The subscription with the same text that this one replaces, until the connection point replies."""
     since_us: int = 0
+    """When it was opened, in microseconds since 1970; 0 before that."""
     is_open: bool | None = None
+    """None until the connection point replies; False if it was refused."""
     metrics: Mapping[str, int | str] | None = None
+    """The `$SYS` values last sent for it."""
     metrics_turn: int = 0
+    """Orders subscriptions by when their `$SYS` values were last sent."""
     plain_form: Any = None
+    """A cache for `plain_delivery.py`."""
 
     def copy_name(self, separate: bool) -> str:
-        """Return a name that subscriptions have in common if one PUBLISH serves them all.
+        """Return a key that is equal for all subscriptions that can share one PUBLISH.
 
-        separate: the client can't take several subscription identifiers in one PUBLISH.
+        Args:
+            separate: The client cannot handle several subscription identifiers in one PUBLISH.
         """
         return self.asked.text if self.asked.group or (separate and self.identifier) else self.asked.echo
 
 
 class _Carried(msgspec.Struct, array_like=True):
-    """What a kept session must know of a subscription besides its filter. where: the user properties with filters."""
+    """The subscription data embedded in a persistent session's filter. `where` holds the `$where` user properties."""
 
     options: TopicRequest
     identifier: int
@@ -100,28 +102,20 @@ class _Carried(msgspec.Struct, array_like=True):
 
 
 class _Answer(msgspec.Struct, eq=False):
-    """A SUBACK or UNSUBACK that waits: reasons by place, and how many of them are missing.
-
-    is_at_limit: one subscription was too many, so the packet's further new ones are refused without being read.
-    """
+    """A pending SUBACK or UNSUBACK."""
 
     packet_id: int
     reasons: list[Reason]
     missing: int = 0
+    """The number of replies still needed from the connection point."""
     is_closing: bool = False
     explanation: str = ""
     is_at_limit: bool = False
+    """The subscription limit was reached, so the packet's remaining new topic filters are refused unparsed."""
 
 
 class Subscribing:
-    """One client's subscriptions.
-
-    is_kept:   the session outlives the connection.
-    by_number: all that notifications may name. by_text: the present ones.
-    _seconds:  by text, the number of the second subscription, which fetches what is retained.
-    _asked:    by request, the answer that waits for it, the place in it, and the subscription that is to be opened.
-    _unfinished: the answer to a SUBSCRIBE that is read in part; the rest counts as one missing reason.
-    """
+    """The subscriptions of one MQTT client."""
 
     def __init__(self, link: MqttLink, settings: MqttSettings) -> None:
         self._link = link
@@ -130,32 +124,37 @@ class Subscribing:
         self._next = 0
         self.is_persistent = False
         self.by_number: dict[int, MqttSubscription] = {}
+        """Every subscription that a notification may refer to, including those being closed."""
         self.by_text: dict[str, MqttSubscription] = {}
+        """The current subscriptions."""
         self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
+        """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
         self._seconds: dict[str, int] = {}
+        """By text, the number of the second subscription that fetches the retained messages again."""
         self._closing: dict[int, int] = {}
         self._unfinished: _Answer | None = None
+        """The reply to a partly parsed SUBSCRIBE. The unparsed rest counts as one missing reply."""
 
     @property
     def is_full(self) -> bool:
-        """Whether the next packet has to wait, for answers to requests or for the client's next turn."""
+        """Whether the next packet must wait for pending requests or for the client's next turn."""
         return len(self._asked) + len(self._closing) > UNANSWERED or self._budget.must_wait
 
     def below_system_topics(self) -> list[MqttSubscription]:
-        """Return the subscriptions to the broker's own figures."""
+        """Return the subscriptions to `$SYS` topics."""
         return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
 
     def subscribe(self, packet: SubscribePacket) -> bool:
-        """Open subscriptions; return False if some have to wait, and the same packet is to be passed again.
+        """Open a packet's subscriptions. Return False if some must wait; then call again with the same packet.
 
-        Raises ViolationError for a topic filter that breaks MQTT's rules.
+        Raises ViolationError for a malformed topic filter.
         """
         if self.is_full:
             return False
         where = tuple(one for one in packet.properties.user_property if one[0] == WHERE_PROPERTY)
         count, limit = len(packet.requests), self._settings.packet_bytes
         if count * sum(len(name) + len(value.encode()) for name, value in where) > limit:
-            # Each topic filter gets a copy of them, so one packet could take gigabytes.
+            # These properties are copied for each topic filter, so one packet could use gigabytes.
             explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
             self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
             return True
@@ -169,7 +168,7 @@ class Subscribing:
         return True
 
     def _open_chunk(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
-        """Open the next subscriptions of a packet; none of them if one breaks MQTT's rules."""
+        """Open the next chunk of a packet's subscriptions. None is opened if one topic filter is malformed."""
         requests, first = packet.requests, len(answer.reasons)
         where_length = sum(len(value) for _, value in where)
         size = chunk_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
@@ -210,7 +209,7 @@ class Subscribing:
             self._request(answer, held, carried, retained=options.retain_handling < 2 and not asked.group)
             return
         is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
-        if not is_same or not former.is_open or asked.rule:  # a rule may have ended, and then begins anew
+        if not is_same or not former.is_open or asked.rule:  # resubscribing restarts a rule that has ended
             held = self.by_text[asked.text] = MqttSubscription(former.number, asked, options, identifier, former)
             self._request(answer, held, carried, retained=False)
         retained = options.retain_handling == 0 and not asked.group and not asked.rule
@@ -223,9 +222,9 @@ class Subscribing:
             self._request(answer, MqttSubscription(number, asked, options, identifier), carried, retained=True)
 
     def _new_number(self, *, is_second: bool) -> int:
-        """Return a number that is not in use: an odd one for a second subscription, as those are counted apart.
+        """Allocate a subscription number. Second subscriptions get odd numbers, since they are counted separately.
 
-        The numbers start over, as a kept session may see millions of SUBSCRIBEs.
+        The numbers wrap around, because a persistent session may see millions of SUBSCRIBE packets.
         """
         while self._next % 2 != is_second or self._next & SUBSCRIPTION_MASK in self.by_number:
             self._next += 1
@@ -233,7 +232,7 @@ class Subscribing:
         return self._next - 1 & SUBSCRIPTION_MASK
 
     def _request(self, answer: _Answer, held: MqttSubscription, carried: _Carried, *, retained: bool) -> None:
-        """Ask the connection point for a subscription. retained: it begins with what is retained."""
+        """Send a Subscribe frame. With `retained`, the subscription first receives the retained messages."""
         asked = held.asked
         self.by_number[held.number] = held
         self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
@@ -250,13 +249,13 @@ class Subscribing:
         self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial))
 
     def given(self, number: int) -> None:
-        """Take note that a subscription has got all that is retained; a second one is of no more use then."""
+        """Close a second subscription once it has received all retained messages."""
         held = self.by_number.get(number)
         if held is not None and self._seconds.get(held.asked.text) == number:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Close subscriptions. Raises ViolationError for a malformed topic filter in the packet's first portion."""
+        """Close subscriptions. Raises ViolationError for a malformed topic filter in the packet's first chunk."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():
@@ -288,7 +287,7 @@ class Subscribing:
         self._link.to_broker.append(Unsubscribe(request, number))
 
     def done(self, request: int, warning: str = "") -> None:
-        """Take the end of a request. warning: for the reason string of its SUBACK."""
+        """Handle a successful request. `warning` becomes the reason string of the SUBACK."""
         self._budget.done(request)
         closed = self._closing.pop(request, None)
         if closed is not None:
@@ -302,7 +301,7 @@ class Subscribing:
             self._write(answer)
 
     def refused(self, frame: Refused) -> None:
-        """Take a refusal: the subscription that was there before stays."""
+        """Handle a refused Subscribe. An earlier subscription with the same text stays in effect."""
         answer, place, held = self._asked.pop(frame.request, (None, 0, None))
         if answer is None or held is None:
             return
@@ -327,21 +326,21 @@ class Subscribing:
         self._write(answer)
 
     def resume_some(self, stored: list[tuple[int, str]]) -> None:
-        """Resume one portion of a kept session's subscriptions, and remove that portion from `stored`."""
+        """Restore one chunk of a persistent session's subscriptions, and remove that chunk from `stored`."""
         count = 0
         while count < len(stored) and not self._budget.must_wait:
             number, text = stored[count]
             self.resume(number, text)
-            self._budget.count([len(text) // 2], is_free=True)  # a stored text holds the filter twice
+            self._budget.count([len(text) // 2], is_free=True)  # a stored text contains the filter twice
             count += 1
         del stored[:count]
 
     def resume(self, number: int, text: str) -> None:
-        """Take up a subscription of a kept session. text: its filter, as it was asked for."""
+        """Restore one subscription of a persistent session from its stored filter text."""
         self._next = max(self._next, number + 1)
         carried = _carried_in(text)
         if carried is None:
-            return  # opened by the SDK under the same client id
+            return  # an SDK client with the same client id opened it
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
             asked = read_subscription(
@@ -358,13 +357,13 @@ class Subscribing:
                 self.by_text[asked.text] = held
 
     def clear(self, numbers: Iterable[int]) -> None:
-        """Close all subscriptions of a kept session, as the client begins anew."""
+        """Close a persistent session's subscriptions after a clean start."""
         for number in numbers:
             self._next = max(self._next, number + 1)
             self._close(number)
 
     def _write(self, answer: _Answer) -> None:
-        """Answer the client, if all is known."""
+        """Send the SUBACK or UNSUBACK if all its reason codes are known."""
         if answer.missing:
             return
         packet = UnsubackPacket if answer.is_closing else SubackPacket
@@ -372,7 +371,7 @@ class Subscribing:
 
 
 def carried_text(filter: str) -> str:
-    """Return the client's own text of a kept session's subscription, from its stored filter; "" if it has none."""
+    """Return the MQTT subscription text embedded in a persistent session's filter, or "" if there is none."""
     carried = _carried_in(filter)
     return "" if carried is None else carried.options.topic_filter
 

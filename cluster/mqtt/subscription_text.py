@@ -1,15 +1,15 @@
-"""What the text of an MQTT subscription asks for: topics, a filter on the content, a place in a shared group.
+"""Parses the text of an MQTT subscription into a topic filter, a content filter, a rule and a shared group.
 
-MQTT has no field for a filter on the content, and clients differ in what they let through. So there are three places:
+MQTT has no field for a content filter, and client libraries differ in what they allow. So there are three syntaxes:
 
-    where/no2 > 40/air/#       in front, and echoed: delivered as where/no2 > 40/air/28. Home Assistant, Node-RED and
-                               Telegraf match topics again on their side, and find this one. `/ + # %` inside the filter
-                               are written %2F %2B %23 %25; one that is percent-encoded as a whole is understood too.
-    air/28?no2 > 40            behind the topics, as EMQX has it; also its own `room=A&no2>40`
-    $where: no2 > 40           a user property of SUBSCRIBE, from MQTT 5 on; it counts for all topic filters there
+    where/no2 > 40/air/#    A prefix, which is echoed in delivered topics: where/no2 > 40/air/28. This suits Home
+                            Assistant, Node-RED and Telegraf, which match topics again on their side. Inside the
+                            filter, `/ + # %` are written %2F %2B %23 %25. A fully percent-encoded filter also works.
+    air/28?no2 > 40         A suffix, as in EMQX. EMQX's own form `room=A&no2>40` is accepted too.
+    $where: no2 > 40        An MQTT 5 user property, which applies to all topic filters in the SUBSCRIBE.
 
-What one text asks for in several places must all hold. A subscription is known by its whole text: another filter makes
-another subscription. One of the filters may have `then` and a rule behind it, and `$share/GROUP/` may stand before all.
+If several are used, all must match. One of the filters may end with `then` and a rule, and the text may start with
+`$share/GROUP/`. The whole text identifies the subscription, so a different filter creates a different subscription.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from cluster.mqtt.reasons import malformed
 from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
 
 WHERE = "where"
-"""The first level of a text that has a filter in its second one."""
+"""The default first topic level that introduces a content filter."""
 
 SHARED = "$share/"
 WHERE_PROPERTY = "$where"
@@ -42,24 +42,23 @@ _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
 
 
 class TopicSubscription(msgspec.Struct, frozen=True):
-    """A subscription of an MQTT client, read from its text.
-
-    text: as the client wrote it; it is what UNSUBSCRIBE names.
-    topic_filter: the topics alone. group: of a shared subscription, else "".
-    echo: what stands before a publication's topic when it is delivered, "" for nothing.
-    filter: for the matchers: topics and content. rule: what stands behind `then`, "" for none.
-    """
+    """The parsed text of an MQTT subscription."""
 
     text: str
+    """The text as the client wrote it."""
     topic_filter: str
     filter: Tree
+    """The topic filter and the content filters, combined for the matchers."""
     group: str = ""
+    """The group of a shared subscription, or ""."""
     echo: str = ""
+    """The `where/FILTER/` prefix added to delivered topics, or ""."""
     rule: str = ""
+    """The text after `then`, or ""."""
 
     @property
     def ended_by(self) -> tuple[str, ...]:
-        """The texts by which an UNSUBSCRIBE ends it. EMQX's clients leave out the filter behind a `?`."""
+        """The texts with which UNSUBSCRIBE can end this subscription. EMQX clients omit the `?FILTER` suffix."""
         return (self.text,) if self.echo or "?" not in self.text else (self.text, self.text.partition("?")[0])
 
 
@@ -71,12 +70,15 @@ def read_subscription(
     behind_topics: bool = True,
     limits: FilterLimits = DEFAULT_LIMITS,
 ) -> TopicSubscription:
-    """Return what one topic filter of a SUBSCRIBE asks for.
+    """Parse one topic filter of a SUBSCRIBE.
 
-    where: the first level that announces a filter, "" for none. behind_topics: whether a `?` does. Both can be changed
-        where topics have them.
-    Raises: ViolationError for a topic filter that breaks MQTT's rules: its connection ends. FilterError for a filter on
-            the content that can't be read: this subscription is refused.
+    Args:
+        where: The first topic level that introduces a content filter; "" disables that syntax.
+        behind_topics: Whether `?` introduces a content filter.
+
+    Raises:
+        ViolationError: The topic filter is malformed, which closes the connection.
+        FilterError: The content filter is invalid, which refuses only this subscription.
     """
     group, asked = _shared(text)
     conditions = []
@@ -94,7 +96,7 @@ def read_subscription(
         conditions.append(_behind_topics(behind, limits))
     check_topic_filter(asked)
     values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
-    longest = 2 * limits.text_bytes  # twice, as the joined filter may fit the limit once spaces are dropped
+    longest = 2 * limits.text_bytes  # doubled, as the combined filter may fit once spaces are removed
     if len(values) > 1 and sum(map(len, values)) > longest:
         raise FilterError(f"all {WHERE_PROPERTY} together have more than {longest} characters", limit=longest)
     conditions += [_filter_and_rule(value, limits) for value in values]
@@ -105,7 +107,7 @@ def read_subscription(
 
 
 def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
-    """Return the filter and the text of its rule, which the connection point reads; "" without one."""
+    """Return the parsed filter and the unparsed text of its rule, which is "" if there is none."""
     condition, begin = filter_and_rule(text, limits)
     for name in names_in(text):
         reason = f"an MQTT client has no context to give ${name} a value: write the value, text in quotes"
@@ -117,7 +119,7 @@ def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
 
 
 def _check_combination(topic_filter: str, group: str, rules: list[str]) -> None:
-    """Refuse a subscription that would give wrong results. Raises FilterError."""
+    """Raise FilterError for a combination of rule, group and topic filter that would give wrong results."""
     if len(rules) > 1:
         raise FilterError("a subscription has one rule behind 'then', not several")
     if rules and group:
@@ -132,7 +134,7 @@ def _check_combination(topic_filter: str, group: str, rules: list[str]) -> None:
 
 
 def _shared(text: str) -> tuple[str, str]:
-    """Return the group of a shared subscription and its topics [4.8.2-1, -2]; any other has the group ""."""
+    """Split off a `$share/GROUP/` prefix [4.8.2-1, -2]. Return the group, or "" if there is none, and the rest."""
     if not text.startswith(SHARED):
         return "", text
     group, slash, asked = text[len(SHARED) :].partition("/")
@@ -142,7 +144,7 @@ def _shared(text: str) -> tuple[str, str]:
 
 
 def _decoded(written: str) -> str:
-    """Return the filter that a topic level holds."""
+    """Decode the percent escapes in a filter that is written as a topic level."""
     if "%" not in written:
         return written
     if _WHOLLY_ENCODED.fullmatch(written):
@@ -155,7 +157,7 @@ def _decoded(written: str) -> str:
 
 
 def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str]:
-    """Return the filter behind a `?`: one of ours, or else one of EMQX."""
+    """Parse the filter after a `?`, falling back to EMQX's syntax."""
     try:
         return _filter_and_rule(text, limits)
     except FilterError as error:
@@ -167,7 +169,7 @@ def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str]:
 
 
 def _emqx_condition(name: str, operator: str, value: str) -> Tree:
-    """Return a condition of EMQX. Its `=` compares text, as it knows no numbers; a payload has both."""
+    """Convert one EMQX clause to a filter. EMQX's `=` compares text, so it matches both the string and the number."""
     found = _NUMBER.fullmatch(value)
     if found is None:
         if operator != "=":

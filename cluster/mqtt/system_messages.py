@@ -1,7 +1,7 @@
-"""The broker's own figures, below `$SYS/broker/`, as messages for one client (`connection_point/system_topics.py`).
+"""Formats the broker's metrics as `$SYS/broker/` messages for one client.
 
-A new subscription gets all that match, as retained messages; after that it gets those that have changed. They have QoS
-0 and are never queued. Filters and permissions see the attributes `topic` and `value`.
+A new subscription gets all matching metrics as retained messages, and afterwards only changed values. The messages have
+QoS 0 and are never queued. Filters and permissions see the attributes `topic` and `value`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cluster.mqtt.subscribing import MqttSubscription
 from cluster.mqtt.topics import topic_matches
 
 SUBSCRIPTIONS_AT_ONCE = 32
-"""Of one client; its others follow in later calls, so that no client keeps the connection point busy."""
+"""Maximum number of a client's subscriptions served per call, so that one client cannot stall the connection point."""
 
 
 def system_messages(
@@ -26,12 +26,14 @@ def system_messages(
     admits: Callable[[bytes], bool],
     separate: bool,
 ) -> Iterator[PublishPacket]:
-    """Yield the values that these subscriptions have not had yet.
+    """Yield a PUBLISH for each metric value that these subscriptions have not received yet.
 
-    admits: whether the user may see a publication. separate: as for `Held.copy_name`.
+    Args:
+        admits: Returns whether the user may receive an encoded publication.
+        separate: See `MqttSubscription.copy_name`.
     """
     waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]
-    # Newer values may come before all have had their turn, so those that have waited longest come first.
+    # Serve the longest-waiting subscriptions first, since new values may arrive before all have been served.
     due = sorted(waiting, key=attrgetter("figures_turn"))[:SUBSCRIPTIONS_AT_ONCE]
     for topic, value in values.items() if due else ():
         attributes = {"topic": topic, "value": value}

@@ -1,17 +1,17 @@
-"""Topics and topic filters: their rules, how they match, and topic filters as filters of our language.
+"""Validates and matches topics, and converts topic filters to content filters.
 
-A publication's topic is its attribute `topic`, so that matchers need to know nothing of MQTT:
+The topic is stored in the attribute `topic`, so the matchers need no knowledge of MQTT:
 
     air/28     ->   topic == "air/28"
     air/#      ->   topic == "air" or topic starts_with "air/"
     air/+/no2  ->   topic like "air/%/no2" and not topic like "%/%/%/%"
 
-`%` of `like` also matches slashes, and `+` does not. The second pattern makes up for that: it leaves out topics with
-more levels than the topic filter. With `#` at the end there may be any number of levels, so `air/+/no2/#` finds too
-much, such as air/a/b/no2. Therefore each topic is compared with `topic_matches` before it is delivered.
+Unlike `+`, the `%` of `like` also matches slashes, so the second pattern excludes topics with too many levels. That is
+impossible after a trailing `#`: the filter for `air/+/no2/#` also matches air/a/b/no2. So each topic is checked again
+with `topic_matches` before delivery.
 
-An attribute for each level would be exact everywhere. But it would add four or five attributes to each publication, and
-would not find what the SDK publishes.
+One attribute per topic level would be exact. But it would add four or five attributes to each publication, and would
+not match SDK publications.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from cluster.mqtt.fields import LENGTH_MAX, text_of
 from cluster.mqtt.reasons import ViolationError, malformed
 
 _LIKE = re.compile(r"[%_\\]")
-"""What means something in a pattern of `like`."""
+"""The special characters in a `like` pattern."""
 
 SYSTEM_TOPICS = "$SYS/"
 BROKER_TOPICS = "$SYS/broker/"
-"""Before the topics on which the broker tells its own figures."""
+"""Prefix of the topics that carry the broker's metrics."""
 
 OWN_TOPIC = "kittiwake/"
-"""Before a client's id: the topic of what it publishes without one."""
+"""A publication without a topic is delivered under this prefix, followed by its publisher's client id."""
 
 
 def is_topic(value: object) -> TypeGuard[str]:
-    """Tell whether a value can be the topic of a publication."""
+    """Return whether a value is a valid topic name."""
     if type(value) is not str or not value or "+" in value or "#" in value:
         return False
     if value.isascii():
@@ -49,7 +49,7 @@ def is_topic(value: object) -> TypeGuard[str]:
 
 
 def check_topic_filter(topic_filter: str) -> None:
-    """Refuse a topic filter with a wildcard in the wrong place [4.7.1-1, -2]. Raises ViolationError."""
+    """Raise ViolationError if a topic filter is empty or has a misplaced wildcard [4.7.1-1, -2]."""
     if not topic_filter:
         raise malformed("a topic filter is empty")
     if "+" not in topic_filter and "#" not in topic_filter:
@@ -63,7 +63,7 @@ def check_topic_filter(topic_filter: str) -> None:
 
 
 def topic_matches(topic_filter: str, topic: str) -> bool:
-    """Tell whether a valid topic filter matches a topic, as section 4.7 of the standard says it."""
+    """Return whether a valid topic filter matches a topic, as defined in section 4.7 of the standard."""
     if topic_filter == topic or (topic_filter[-2:] == "/#" and topic.startswith(topic_filter[:-1])):
         return True
     if topic.startswith("$") and topic_filter[0] in "+#":
@@ -78,10 +78,10 @@ def topic_matches(topic_filter: str, topic: str) -> bool:
 
 
 def filter_of_topics(topic_filter: str) -> Tree:
-    """Return a filter that holds for the topics that a valid topic filter matches, and rarely for others.
+    """Return a content filter that matches every topic the topic filter matches, and occasionally more.
 
-    It also holds for publications without a topic, if it could match the one that `topic_of_client` gives them. Not for
-    `+/word`, which would be sent all of them only to find the client `word`.
+    It also matches publications without a topic if the topic filter could match `kittiwake/CLIENT_ID`. The exception is
+    `+/word`, which would have to fetch all of them just to find the client `word`.
     """
     if topic_filter == "#":
         return tree.IsNotTrue(tree.string_match("topic", "starts_with", "$"))
@@ -98,7 +98,7 @@ def filter_of_topics(topic_filter: str) -> Tree:
 
 
 def has_exact_filter(topic_filter: str) -> bool:
-    """Tell whether `filter_of_topics` holds for no topic that the topic filter does not match."""
+    """Return whether `filter_of_topics` matches exactly the same topics as the topic filter."""
     if topic_filter.startswith(OWN_TOPIC):
         return topic_filter == OWN_TOPIC + "#"
     _, _, behind_plus = topic_filter.partition("+")
@@ -106,7 +106,7 @@ def has_exact_filter(topic_filter: str) -> bool:
 
 
 def _condition(levels: list[str]) -> Tree:
-    """Return what the topic must be like; `$` in front is not looked at."""
+    """Return the content filter for these topic levels, ignoring the special rule for topics that start with `$`."""
     open_ended = levels[-1] == "#"
     wanted = levels[:-1] if open_ended else levels
     if "+" not in wanted:
@@ -123,7 +123,7 @@ def _condition(levels: list[str]) -> Tree:
 
 
 def topic_of_client(client_id: str) -> str:
-    """Return the topic of what a client publishes without one; what no topic may hold is percent-encoded."""
+    """Return the topic for a client's publications that have none. Forbidden characters are percent-encoded."""
     kept = []
     for character in client_id:
         allowed = character not in "+#%" and is_topic(character)

@@ -1,1 +1,13 @@
-"""Client connections: admission, authentication, login and fair scheduling."""
+"""Client connections, from accept to close.
+
+endpoint         the interface to every kind of client, in frames
+sdk_endpoint     its implementation for SDK sockets
+connections      opens, pings and closes connections
+turns            schedules the clients' frames fairly
+authentication   checks credentials, and delays refusals
+login            validates Hello and attaches a session
+sessions         creates sessions and sends Welcome
+admission        throttles accepting after failed connections
+refusal_log      a rate-limited log of refused clients
+sweep            spreads periodic work over the ticks of a second
+"""

@@ -1,9 +1,9 @@
-"""Limits how often connections may fail, so that a flood of them does not slow down the clients that are served.
+"""Rate-limits failed connections, so that a flood of them does not slow down other clients.
 
-A connection fails when it ends without a login or breaks the protocol. As many failures as are allowed in a second have
-no effect, and as many again after a second without any. After each further failure the client port rests for a moment
-and accepts nobody, so that failures come no faster than the allowed rate. Clients that log in are never counted; while
-the port rests, new ones wait in its queue.
+A connection fails if it ends without a login or violates the protocol. A burst of one second's worth of failures is
+free, and the burst is restored after a second without failures. Each further failure pauses the client port briefly,
+which holds failures to the configured rate. Meanwhile new connections wait in the listen backlog. Successful logins are
+never counted.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from cluster.messages import Instruction, RestAccepting
 FAILED = frozenset(
     {"malformed", "too_large", "over_credit", "version", "client_id", "timeout", "too_many", "login", "expired"}
 )
-"""Codes of Bye that stand for a failure of a connection without a login."""
+"""The Bye codes that count as a failure for a connection that has not logged in."""
 BROKEN = frozenset({"malformed", "too_large", "over_credit"})
-"""Codes of Bye that count as a failure even if the client has logged in: it has broken the protocol."""
+"""The Bye codes for protocol violations, which count as a failure even after the login."""
 CALM_MS = 1000
 
 
 class Admission:
-    """rate: failures that are allowed in a second. _free: how many cost no rest. _failed_ms: when the last one was."""
+    """Allows `rate` failed connections per second."""
 
     def __init__(self, rate: int) -> None:
         self._rate = rate
@@ -28,7 +28,7 @@ class Admission:
         self._failed_ms = 0
 
     def fail(self, now_ms: int, out: list[Instruction]) -> None:
-        """A connection has failed; append what is to be done."""
+        """Count a failed connection, and pause the client port if the limit is exceeded."""
         if now_ms - self._failed_ms >= CALM_MS:
             self._free = self._rate
         self._failed_ms = now_ms

@@ -1,13 +1,12 @@
-"""Finds out who a client is before it is logged in, and refuses those who may not come in.
+"""Authenticates clients before their login.
 
-    Hello     ->  the gate (`cluster/users/gate.py`) lets the client in, refuses it, or names a check that takes long
-    a check   ->  Authenticate; the client's frames wait until Authenticated has the result
-    refused   ->  the client is told a second after its Hello, with the next Tick
-    renewal   ->  a new token of the same user extends the login; a refused one changes nothing
+    Hello        the gate (`cluster/users/gate.py`) accepts the client, refuses it, or requests a slow check
+    slow check   the shell runs it (Authenticate); the client's frames wait for the result (Authenticated)
+    refusal      is sent on the first Tick that is at least a second after the Hello
+    renewal      a new token of the same user extends the login; an invalid token changes nothing
 
-So it takes the same time to refuse an unknown name as a wrong secret, and whoever guesses has to wait. Refusals are
-told in the order of the Hellos: while passwords are being checked all of them take longer, and not only those of users
-who have a password.
+The delay slows down guessing, and makes an unknown user name take as long as a wrong secret. Refusals are sent in the
+order of the Hellos, so a slow password check delays all of them and does not reveal which users have a password.
 """
 
 from __future__ import annotations
@@ -29,37 +28,32 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 
 REFUSED_MS = 1000
-"""From Hello to the refusal."""
+"""The delay from Hello to a refusal."""
 CHECKS_MAX = {PasswordCheck: 10, DirectoryCheck: 32}
-"""How many of a kind may be underway. A password takes a third of a second, so a client that came later might wait for
-longer than `login_ms`."""
+"""Maximum number of pending checks of each kind. A password check takes a third of a second, so a longer queue could
+exceed `login_ms`.
+"""
 DIRECTORY_MS = 2000
-"""How long a directory may take to answer."""
+"""Timeout for the directory service's response."""
 TOO_MANY = LoginRefused("too_many", "too many logins are being checked", "too many logins are being checked")
 TOO_LONG = LoginRefused("too_large", "the token is too long", "the token is too long")
 
 
 @dataclass(slots=True)
 class Attempt:
-    """A login that is not decided, or that is refused and not told yet.
-
-    began_ms: on the clock of Tick; time_ms: the same moment, milliseconds since 1970.
-    check:    what is being checked, if anything. bye: the refusal; None while the login is not decided.
-    """
+    """A login that is still being checked, or whose refusal has not been sent yet."""
 
     hello: frames.Hello = field(repr=False)
     began_ms: int
+    """When the Hello arrived, on the Tick clock. `time_ms` is the same moment in milliseconds since 1970."""
     time_ms: int
     check: Check | None = None
     bye: Bye | None = None
+    """The refusal to send; None while the login is undecided."""
 
 
 class Authentication:
-    """Judges logins.
-
-    _attempts: by connection, in the order of their Hellos. _checking: those whose check is not answered; the client may
-               have left.
-    """
+    """Checks the credentials of logins and token renewals."""
 
     def __init__(
         self, clock: Clock, table: ClientTable, out: Output, counters: Counters, gate: Gate, connections: Connections
@@ -71,11 +65,12 @@ class Authentication:
         self._gate = gate
         self._connections = connections
         self._attempts: dict[int, Attempt] = {}
+        """Attempts by connection number, in the order of their Hellos."""
         self._checking: dict[int, Attempt] = {}
+        """Attempts with a pending check, including those whose client has disconnected."""
 
     def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
-        """Return the Hello of a client that may come in, with the client id that counts; None if that is not known yet,
-        or the client is refused."""
+        """Return the Hello with the effective client id if the client is accepted; None if it is refused or pending."""
         if self._gate.is_open:
             return hello
         request = LoginRequest(
@@ -99,9 +94,9 @@ class Authentication:
         return None
 
     def _is_full(self, found: LoginRefused | Check) -> bool:
-        """Tell whether a client has to log in again later, as too many logins are being checked.
+        """Return whether the client must retry later because too many checks are pending.
 
-        A login that is refused without a check is treated alike, or the difference would show which users have a
+        This also applies to logins refused without a check. Otherwise the response would reveal which users have a
         password.
         """
         if isinstance(found, LoginRefused):
@@ -112,12 +107,12 @@ class Authentication:
         return sum(isinstance(attempt.check, kind) for attempt in self._checking.values()) >= CHECKS_MAX[kind]
 
     def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
-        """Take the result of a check; return the client if it may come in."""
+        """Handle the result of a check. Return the connection and its Hello if the client is accepted."""
         attempt = self._checking.pop(event.connection)
         found = self._checked(attempt, event.result)
         connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
-            return None  # what was found is remembered for the client's next try
+            return None  # the gate has cached the result for the client's next attempt
         if isinstance(found, LoginRefused):
             self._refuse(connection, attempt, found)
             return None
@@ -131,7 +126,7 @@ class Authentication:
         return self._gate.checked(attempt.check, result, time_ms)
 
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
-        """Note who the client is; return its Hello without the secret, of which nobody has any more need."""
+        """Record the client's identity on the connection, and return its Hello without the password."""
         connection.permission, connection.guest = found.permission, found.guest
         connection.is_renamed = found.client_id != attempt.hello.client_id
         if found.ends_ms is not None:
@@ -162,7 +157,7 @@ class Authentication:
         self._connections.refusal_log.write(f"login refused: {user}", connection.address, refused.logged_reason)
 
     def tick(self) -> None:
-        """Tell clients that they are refused, those included for whom the directory takes too long."""
+        """Time out slow directory checks, and send the refusals that are due."""
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
@@ -175,13 +170,13 @@ class Authentication:
             self._connections.refuse(self._table.connections[number], attempt.bye)
 
     def cancel(self, number: int) -> None:
-        """The connection is no more."""
+        """Drop the login attempt of a closed connection."""
         self._attempts.pop(number, None)
 
     def install(self, users: Users) -> set[str]:
-        """Let these users hold from here on, and end the connections of those who may not be here any more.
+        """Apply a new list of users, and disconnect clients whose user is no longer allowed.
 
-        Return the names whose permission has changed.
+        Return the names of the users whose permission has changed.
         """
         gate = self._gate
         changed = gate.install(users)

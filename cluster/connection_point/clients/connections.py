@@ -1,10 +1,10 @@
-"""The clients' sockets: opened, pinged, and closed when a client is silent or does not read for too long.
+"""Opens connections, pings them, and closes those whose client is silent or stops reading.
 
-    WAITING   accepted; one Hello of at most 4 kB within 5 s
-    OPEN      logged in; frames in any order
-    (gone)    closed by either side; its subscriptions are removed from the matchers
+    WAITING   accepted; one Hello of at most 4 kB must arrive within 5 s (by default)
+    OPEN      logged in; frames may arrive in any order
+    (closed)  closed by either side; the subscriptions of a non-durable session are removed
 
-Anything that the state does not allow ends the connection, with a Bye that says why.
+A frame that is not allowed in the current state closes the connection, with a Bye that gives the reason.
 """
 
 from __future__ import annotations
@@ -28,16 +28,15 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
-"""Size of the frame with the login where it may hold a token."""
+"""Minimum size limit for a Hello when token logins are enabled."""
 
 
 class Connections:
     """Opens and closes connections.
 
-    last_words: called with a session that is about to end with Bye, to tell its client what there is to tell.
-    gone: called with a connection that is no more, which may still have its session.
-    refusal_log: for lines about clients that are not let in.
-    _waiting: by number, those without a Hello yet, the oldest first.
+    Args:
+        report_deferred: Sends a session's deferred acknowledgements; called before a Bye.
+        gone: Cleans up after a closed connection, which may still have its session.
     """
 
     def __init__(
@@ -64,6 +63,7 @@ class Connections:
         self._report_deferred = report_deferred
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
+        """Connections that have not logged in yet, oldest first."""
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
@@ -102,13 +102,13 @@ class Connections:
         self._counters["connections"] = len(self._table.connections)
 
     def handshake_failed(self, address: str, reason: str) -> None:
-        """Take note of a connection that has ended before there was TLS on it."""
+        """Count and log a failed TLS handshake."""
         self._counters["refused"] += 1
         self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
 
     def full(self, number: int, full: bool) -> None:
-        """Take note that the client's socket is full, as the client does not read, or has room again."""
+        """Handle a socket's write buffer filling up or draining. A client is not read while its buffer is full."""
         connection = self._table.connections.get(number)
         if connection is None or connection.ended:
             return
@@ -123,23 +123,23 @@ class Connections:
             self.resume(connection)
 
     def pause(self, connection: Connection) -> None:
-        """Stop reading the client's socket."""
+        """Stop reading from the client."""
         if not connection.paused:
             connection.paused = True
             connection.endpoint.set_paused(True)
 
     def resume(self, connection: Connection) -> None:
-        """Read the client's socket again."""
+        """Resume reading from the client."""
         if connection.paused:
             connection.paused = False
-            # It could not be heard meanwhile: its deadlines begin anew.
+            # The client could not meet its deadlines while paused, so restart them.
             connection.heard_ms = self._clock.now_ms
             if connection.partial_ms is not None:
                 connection.partial_ms = self._clock.now_ms
             connection.endpoint.set_paused(False)
 
     def refuse(self, connection: Connection, bye: Bye) -> None:
-        """End a connection and its session; the client is first told what was dropped and acknowledged."""
+        """Close a connection with a Bye, after sending its pending drop reports and acknowledgements."""
         if connection.session is not None:
             self._drop_reports.send(connection.session)
             self._report_deferred(connection.session)
@@ -152,39 +152,39 @@ class Connections:
         connection.endpoint.close()
 
     def closed(self, connection: Connection) -> None:
-        """The socket is gone."""
+        """Remove a connection that the client has closed. Closing before the login counts as a failure."""
         if connection.number in self._waiting and connection.asked is None:
             self._admission.fail(self._clock.now_ms, self._out)
         self.remove(connection)
 
     def remove(self, connection: Connection) -> None:
-        """Forget a connection that has ended, and its session."""
+        """Remove a closed connection and clean up its session."""
         self._table.connections.pop(connection.number, None)
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)
         self._gone(connection)
 
     def logged_in(self, connection: Connection) -> None:
-        """Take note that the client has logged in."""
+        """Stop counting the connection among those that await their login."""
         self._waiting.pop(connection.number, None)
 
     # Time ---------------------------------------------------------------------------------------------------------
 
     def begin(self, now_ms: int) -> None:
-        """Set the times of connections made before the first tick, when the time was not known."""
+        """Initialise the timestamps of connections that were accepted before the first Tick set the clock."""
         for connection in self._table.connections.values():
             connection.since_ms = connection.heard_ms = now_ms
             connection.partial_ms = None if connection.partial_ms is None else now_ms
             connection.full_ms = None if connection.full_ms is None else now_ms
 
     def _stall_ms(self, session: Session) -> int:
-        """Return how long a client may hold up publishers."""
+        """Return how long a slow subscriber may block publishers before it is disconnected."""
         own = session.permission.limits.stall_ms
         return self._flow.stall_ms if own is None else min(own, self._flow.stall_ms)
 
     def _ping(self, connection: Connection, session: Session) -> None:
         if connection.is_translated:
-            session.publications.settled = session.publications.acknowledged  # it never sends a frame twice
+            session.publications.settled = session.publications.acknowledged  # an MQTT connection never resends a frame
             return
         if not connection.pongs and session.publications.next_sequence is not None:
             connection.pinged = session.publications.reported
@@ -192,7 +192,7 @@ class Connections:
         self._out.write(session, frames.Ping())
 
     def pong(self, connection: Connection, session: Session) -> None:
-        """Take a Pong: the client has read everything that was written before the Ping."""
+        """Handle a Pong, which proves that the client has read everything sent before the Ping."""
         if connection.pongs:
             connection.pongs -= 1
             if connection.pinged is not None:
@@ -200,8 +200,9 @@ class Connections:
                 connection.pinged = None
 
     def check(self, former_ms: int) -> None:
-        """End connections that have been silent, or have not read, for too long; ping the others. former_ms: the time
-        of the tick before."""
+        """Close the connections that have timed out, and ping the others. `former_ms` is the time of the previous
+        Tick.
+        """
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         limits = self._limits
         for connection in self._sweep.batch(now_ms - former_ms):
@@ -215,7 +216,7 @@ class Connections:
                 if now_ms - connection.full_ms > 3 * heartbeat_ms:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
             elif connection.paused or connection.ended:
-                pass  # nothing can be heard of it, as its socket is not read
+                pass  # the socket is not being read, so silence means nothing
             elif (
                 session is None and not connection.is_authenticating and now_ms - connection.since_ms > limits.login_ms
             ):
@@ -236,7 +237,8 @@ class Connections:
             elif session is not None:
                 if pings:
                     self._ping(connection, session)
-                # MQTT has its own keep-alive, and only kept sessions with subscriptions can hold up publishers.
+                # Check idle MQTT connections rarely: they have their own keep-alive, and only persistent sessions with
+                # subscriptions can block publishers.
                 may_stall = session.durable is not None and session.subscriptions.held
                 if connection.is_translated and connection.ends_ms is connection.full_ms is None and not may_stall:
                     self._sweep.rest(connection.number)

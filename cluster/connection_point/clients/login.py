@@ -1,4 +1,4 @@
-"""Logs clients in: checks their Hello, finds the home of a durable session, ends an older connection of the client."""
+"""Logs clients in: validates Hello, locates the durable session, and closes the client's older connection."""
 
 from __future__ import annotations
 
@@ -38,12 +38,7 @@ from cluster.wire.results import PUBLISHER_PREFIX
 
 
 class Login:
-    """Logs clients in.
-
-    stops:   the cluster stops, and no client is let in.
-    _users:  user -> how many connections it has; kept where there are users.
-    _asking: client id -> how many questions to the coordinator, where its durable session is, are not answered.
-    """
+    """Turns an authenticated connection into a session."""
 
     def __init__(
         self,
@@ -74,12 +69,14 @@ class Login:
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
         self.stops = False
+        """The cluster is shutting down, so logins are refused."""
         self._asking: Counter[str] = Counter()
+        """The number of pending FindHome requests, by client id."""
         self._users: Counter[str] = Counter()
+        """The number of connections, by user."""
 
     def hello(self, connection: Connection, hello: frames.Hello) -> None:
-        """Check the client's first frame, and log it in, or ask first who it is and where its session lives. Raises
-        Refusal."""
+        """Validate a client's first frame, then authenticate the client and log it in. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         if len((hello.client_id + hello.user + hello.password).encode()) > (limit := self._connections.login_bytes):
             raise Refusal("too_large", f"client id, user name and password together exceed {limit} bytes")
@@ -98,7 +95,7 @@ class Login:
             self.enter(connection, entered)
 
     def authenticated(self, event: Authenticated) -> Connection | None:
-        """Take the result of a check, and log the client in if it may come in. Return its connection if it is there."""
+        """Continue a login after a slow credential check. Return the connection unless it is refused or closed."""
         found = self._authentication.authenticated(event)
         if found is None:
             return None
@@ -112,11 +109,11 @@ class Login:
 
     @property
     def takes_durable(self) -> bool:
-        """Whether clients with a durable session are let in at present."""
+        """Whether logins with a durable session are currently accepted."""
         return self._membership.view is not None and not self.stops and not self._client_departure.takes_none
 
     def enter(self, connection: Connection, hello: frames.Hello) -> None:
-        """Log in a client that may come in, or ask first where its session lives. Raises Refusal."""
+        """Log in an authenticated client, first locating its durable session if needed. Raises Refusal."""
         if self._client_departure.moving is not None:
             raise Refusal("shutdown", "this connection point is about to leave")
         if self.stops:
@@ -130,14 +127,14 @@ class Login:
             if self._client_departure.session_sender.settled:
                 raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
             if self._resident_sessions.find(hello.client_id) is None:
-                # Another connection point may have it.
+                # Another connection point may store the session.
                 connection.asked = hello
                 self._ask(connection.number, hello)
                 return
         self.open(connection, hello)
 
     def open(self, connection: Connection, hello: frames.Hello) -> None:
-        """Log the client in."""
+        """Attach a new or resumed session to the connection. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         older = self._table.by_client_id.get(hello.client_id)
         if connection.permission.user:
@@ -170,7 +167,7 @@ class Login:
         self._out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
 
     def renew(self, connection: Connection, session: Session, token: str) -> None:
-        """Extend a login by a new token, whose role then applies to the session."""
+        """Extend a login with a new token, and apply the token's role to the session."""
         answer = self._authentication.renew(connection, token)
         session.guest = connection.guest
         if connection.permission != session.permission:
@@ -178,13 +175,17 @@ class Login:
         self._out.write(session, answer)
 
     def end_durable(self, client_id: str) -> None:
-        """End the durable session of an MQTT client that begins anew, unless it is connected to it again."""
+        """End a client's durable session after an MQTT clean start, unless the client has reconnected to it."""
         durable = self._resident_sessions.find(client_id)
         if durable is not None and self._table.sessions[durable.number].connection is None:
             self._durable_sessions.end(self._table.sessions[durable.number])
 
     def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
-        """Refuse what is one too many for a user. is_new: the connection does not replace another one."""
+        """Refuse a login that exceeds the user's limit of connections or durable sessions.
+
+        Args:
+            is_new: The connection does not replace an older one with the same client id.
+        """
         limits, user = permission.limits, permission.user
         if is_new and limits.connections is not None and self._users[user] >= limits.connections:
             raise Refusal("too_many", f"user {user!r} has {limits.connections} connections, as many as its role allows")
@@ -194,24 +195,24 @@ class Login:
             raise Refusal("durable", f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit")
 
     def left(self, connection: Connection) -> None:
-        """Take note that a connection is no more."""
+        """Release the login attempt and the user's connection count for a closed connection."""
         self._authentication.cancel(connection.number)
         if connection.counted:
             _decrement(self._users, connection.counted)
 
     def take_over(self, older: Session, *, same_instance: bool) -> None:
-        """End the client's older connection, as it has logged in again."""
+        """Close a client's older connection because the client has logged in again."""
         assert older.connection is not None, f"{older.client_id} is not connected"
         connection = self._table.connections[older.connection]
         code = "moved" if same_instance else "taken_over"
         self._connections.refuse(connection, Bye(code, f"client id {older.client_id!r} has connected again"))
 
     def report(self) -> None:
-        """Tell the coordinator who is logged in and which durable sessions are here: it may be a new incarnation."""
+        """Send all logins and durable sessions to the coordinator, which may have restarted."""
         asked = [(one.number, one.asked) for one in self._table.connections.values() if one.asked is not None]
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
         self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
-        self._asking.clear()  # an earlier incarnation may never have answered
+        self._asking.clear()  # the previous coordinator may never have replied
         for number, hello in asked:
             self._ask(number, hello)
         for session in self._table.by_client_id.values():
@@ -223,8 +224,10 @@ class Login:
         self._out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
 
     def home_found(self, message: HomeFound) -> Connection | None:
-        """Take the coordinator's answer where a durable session is: log the client in if it is here, or send it there.
-        Return the connection if its client is logged in now."""
+        """Handle the location of a durable session: log the client in if it is here, otherwise redirect the client.
+
+        Return the connection if the client is now logged in.
+        """
         client_id, home, address = message.client_id, message.home, message.address
         connection = self._table.connections.get(message.connection)
         hello = None if connection is None else connection.asked
@@ -255,14 +258,16 @@ class Login:
         return connection
 
     def _not_begun(self, client_id: str) -> None:
-        """Tell the coordinator that a session, which was to begin here, has not: its client has gone. Not if another
-        connection of the client waits for the same answer."""
+        """Notify the coordinator that a durable session assigned to this connection point was never created.
+
+        Do nothing if another connection with the same client id is still waiting for the session's location.
+        """
         if self._resident_sessions.find(client_id) is None and client_id not in self._asking:
             self._out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
 
 
 def _decrement(counts: Counter[str], name: str) -> None:
-    """Count one less, and forget a name of which there is none. `Counter.__isub__` would look at all names."""
+    """Decrement a count and delete it at zero. `Counter.__isub__` would scan all keys."""
     if counts[name] > 1:
         counts[name] -= 1
     else:

@@ -1,4 +1,4 @@
-"""Makes the sessions of clients that log in: their numbers, their queues, their Welcome."""
+"""Creates sessions, with their numbers and queues, and sends Welcome."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SESSIONS_PER_INCARNATION = 1 << 20
 
 
 class Sessions:
-    """Makes sessions. Each incarnation has a range of numbers of its own, so that none of an earlier one comes back."""
+    """Creates sessions. Each incarnation uses its own range of session numbers, so a restart does not reuse them."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Sessions:
         self._next_number = incarnation * SESSIONS_PER_INCARNATION & SESSION_MASK
 
     def number(self) -> int:
-        """Return a number that no session has, nor an earlier incarnation's."""
+        """Allocate an unused session number."""
         while True:
             number = self._next_number
             self._next_number = self._next_number + 1 & SESSION_MASK
@@ -60,7 +60,7 @@ class Sessions:
                 return number
 
     def new(self, hello: frames.Hello, window: int) -> Session:
-        """Return a new session, which has no connection yet."""
+        """Create and register a session that has no connection yet."""
         assert self._membership.view is not None, "a session before a view"
         number = self.number()
         key = client_key(self._membership.slot, number)
@@ -79,7 +79,7 @@ class Sessions:
         return session
 
     def outbox(self, window: int) -> Outbox:
-        """Return an empty queue for a client that takes `window` notifications at once."""
+        """Return an empty queue for a client that accepts `window` notifications in flight."""
         return Outbox(
             window=window,
             flight_bytes=self._flow.flight_bytes,
@@ -89,11 +89,11 @@ class Sessions:
         )
 
     def count(self) -> None:
-        """Update the counter of sessions that have a connection."""
+        """Update the gauge of connected sessions."""
         self._counters["sessions"] = len(self._table.by_client_id)
 
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
-        """Answer Hello. listed: the subscriptions of a session that is resumed."""
+        """Send Welcome, followed by the `listed` subscriptions of a resumed session."""
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
         is_renamed = connection is not None and connection.is_renamed
@@ -129,7 +129,7 @@ class Sessions:
 
 
 def _held_frames(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterator[frames.Held]:
-    """Yield the subscriptions in frames of about half the size that a frame may have, one each at the least."""
+    """Split a list of subscriptions into Held frames of about half the maximum frame size."""
     gathered: list[tuple[int, str, str]] = []
     size = 0
     for one in listed:

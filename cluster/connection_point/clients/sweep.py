@@ -1,7 +1,7 @@
-"""Periodic work on all connections or sessions, spread over the ticks of a second.
+"""Spreads periodic work on all connections or sessions over the ticks of a second.
 
-Visiting 10,000 connections at once takes 10 to 50 ms, and every publication would wait that long. Visiting each
-every second still takes a twentieth of a core, so entries without a deadline rest.
+Visiting 10,000 connections at once would stall publications for 10 to 50 ms. Visiting each once a second still costs 5
+% of a core, so an entry without a near deadline can rest: it is skipped for several passes.
 """
 
 from __future__ import annotations
@@ -14,35 +14,32 @@ T = TypeVar("T")
 
 PASS_MS: Final = 1000
 BATCH_MIN: Final = 64
-"""A table with no more entries is visited whole with each tick."""
+"""Minimum number of entries visited per tick."""
 REST_PASSES: Final = 10
 REST_MS: Final = (REST_PASSES + 2) * PASS_MS
-"""An entry that rests is visited in one of REST_PASSES passes, and so again within REST_MS."""
+"""Upper bound on the time until a resting entry is visited again."""
 
 
 class Sweep(Generic[T]):
-    """Visits the entries of a table, a portion with each tick. The table may change at any time.
-
-    pass_ms: how long a pass over all entries takes at most.
-    _keys: of the entries that the table had when this pass began. _visited: how many of them have had their turn.
-    _resting: the keys that are left out. _waking: these, by the pass in which their rest ends, modulo REST_PASSES.
-    """
+    """Iterates over a table in batches, one per tick, completing a pass within `pass_ms`. The table may change."""
 
     def __init__(self, table: Mapping[int, T], pass_ms: int = PASS_MS) -> None:
         self._pass_ms = pass_ms
         self._table = table
         self._keys: list[int] = []
+        """The table's keys at the start of the current pass."""
         self._visited = self._passes = 0
         self._resting: set[int] = set()
         self._waking: dict[int, list[int]] = {}
+        """Resting keys by the pass in which they wake, modulo REST_PASSES."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether the last portion has ended a pass."""
+        """Whether the last batch has completed a pass."""
         return self._visited >= len(self._keys)
 
     def batch(self, elapsed_ms: int) -> Iterator[T]:
-        """Yield the entries whose turn it is. elapsed_ms: since the last call."""
+        """Yield the next batch of entries, sized by the time since the last call."""
         if self.is_complete:
             self._keys, self._visited = list(self._table), 0
             self._passes += 1
@@ -55,10 +52,10 @@ class Sweep(Generic[T]):
                 yield entry
 
     def rest(self, key: int) -> None:
-        """Leave an entry out until `wake`, for less than REST_MS. Its key decides the pass, so they wake evenly."""
+        """Skip an entry until `wake`, but for less than REST_MS. The key picks the pass, which spreads out wake-ups."""
         self._resting.add(key)
         self._waking.setdefault(key % REST_PASSES, []).append(key)
 
     def wake(self, key: int) -> None:
-        """Visit an entry in every pass again."""
+        """Visit a resting entry in every pass again."""
         self._resting.discard(key)

@@ -1,9 +1,8 @@
-"""Whose frames are read next: no client may keep the others waiting.
+"""Schedules the clients' frames so that no client can starve the others.
 
-Each client has an allowance of work for a round, which ends with Drained. Frames beyond it wait for the next round,
-which goes on where this one stopped, and the client's socket is not read meanwhile. The frames of a client that does
-not read what is written to it wait too, until it reads again. So do changes of subscriptions, while the matchers have
-too many to confirm.
+Each client has an allowance of processing time per round; a round ends with the Drained event. Frames beyond the
+allowance wait in the connection's backlog for a later round, and its socket is paused meanwhile. Frames also wait while
+the client's write buffer is full, and while `ClientRequests` cannot accept them.
 """
 
 from __future__ import annotations
@@ -26,22 +25,18 @@ from cluster.wire.frames import Bye, ClientFrame
 
 ROUND_US = 2000
 TURN_US_MIN = 100
-"""What all clients that are behind may cost in a round, and one of them at the least (TURN_US at the most), in about
-microseconds of one core; the costs are as measured. So others wait about two milliseconds for a flood, and a lone
-client loads its ten thousand subscriptions with few rounds."""
+"""Processing time per round, in microseconds, that all backlogged clients share, and the minimum share of one client. A
+flood delays other clients by about 2 ms, while a single client can load 10,000 subscriptions in a few rounds.
+"""
 ROUND_US_MOST = 5000
-"""Beyond this the round ends, and those who have not had their turn are the first in the next one: each of many clients
-may use more than its share for one frame."""
+"""Hard limit on a round's processing time, since one frame may exceed its client's share. Clients that miss their turn
+go first in the next round.
+"""
 FRAME_US = 5
 
 
 class Turns:
-    """Handles the frames of all clients.
-
-    _behind: connections with frames that wait, the next to have its turn first.
-    _parked: connections whose next frame waits for a filter's budget or worker. Rounds leave them out until `unpark`.
-    _spent:  connections that have used up some of their allowance.
-    """
+    """The scheduler for client frames."""
 
     def __init__(
         self,
@@ -64,8 +59,11 @@ class Turns:
         self._changes = changes
         self._validity = validity
         self._behind: dict[int, Connection] = {}
+        """Connections with a backlog, in the order of their next turns."""
         self._parked: dict[int, Connection] = {}
+        """Connections blocked on filter parsing. Rounds skip them until `unpark`."""
         self._spent: dict[int, Connection] = {}
+        """Connections whose allowance needs refilling."""
 
     def disconnected(self, connection: Connection) -> None:
         """End a connection whose client has gone, once the frames that it sent before are handled."""
@@ -122,7 +120,7 @@ class Turns:
             self._connections.pause(connection)
             return
         connection.backlog = ()
-        if connection.paused:  # true of every connection that was behind
+        if connection.paused:  # every connection that had a backlog is paused
             self._behind.pop(number, None)
             if connection.ended:
                 self._connections.remove(connection)
@@ -130,7 +128,7 @@ class Turns:
                 self._connections.resume(connection)
 
     def next_round(self) -> None:
-        """Begin a round: give out allowances, and go on with those who are behind."""
+        """Start a round: refill the allowances and work on the backlogs."""
         if not self._spent and not self._behind:
             return
         turn = TURN_US
@@ -150,7 +148,7 @@ class Turns:
                 break
             connection.waits = connection.waits and not may_go_on
             if number in self._behind:
-                # A client that has to wait because of those before it keeps its place, and so is first the next time.
+                # A client that is blocked by earlier clients' requests keeps its place in the order.
                 if connection.allowance > 0 and not connection.waits:
                     del self._behind[number]
                 before = connection.allowance
@@ -160,19 +158,19 @@ class Turns:
             self._out.append(Again())
 
     def has_more(self) -> bool:
-        """Tell whether some client's frames wait for nothing but the next round."""
+        """Return whether any backlog could make progress in another round."""
         return any(
             connection.full_ms is None and not connection.waits and not connection.awaits_login
             for connection in self._behind.values()
         )
 
     def unpark(self) -> None:
-        """Try the frames again that wait for a filter, as time has passed or the worker is done."""
+        """Retry the connections blocked on filter parsing, after a Tick or a result from the worker."""
         self._behind |= self._parked
         self._parked.clear()
 
     def remove(self, number: int) -> None:
-        """The connection is no more."""
+        """Stop scheduling a closed connection."""
         self._behind.pop(number, None)
         self._parked.pop(number, None)
         self._spent.pop(number, None)

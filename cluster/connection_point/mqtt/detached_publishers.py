@@ -1,7 +1,7 @@
-"""Publishes in the name of a client, without its connection: a will, or a message of an earlier connection.
+"""Publishes on behalf of a client without using its connection: a will, or a message from an earlier connection.
 
-Each such publication gets a session of its own, which has no connection and lasts until it is acknowledged.
-So permissions, replacing keys and recoveries treat it like any other.
+Each such publication gets a temporary session, which lasts until the acknowledgement. So permissions, replacing keys
+and recoveries treat it like any other publication.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cluster.wire.mqtt_state import DetachedPublication
 
 
 class DetachedPublishers:
-    """The publications that wait for the end of a recovery, and those that wait for their acknowledgement."""
+    """Tracks detached publications while they wait for a recovery to end or for their acknowledgement."""
 
     def __init__(
         self, clock: Clock, membership: Membership, table: ClientTable, sessions: Sessions, intake: PublicationIntake
@@ -44,7 +44,7 @@ class DetachedPublishers:
         publication: DetachedPublication,
         done: Callable[[], None] | None = None,
     ) -> None:
-        """Publish in the name of a session's client. done: called when the publication is acknowledged."""
+        """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
         assert self._membership.view is not None, "a publication before a view"
         number = self._sessions.number()
         key = client_key(self._membership.slot, number)
@@ -64,7 +64,7 @@ class DetachedPublishers:
             self._send_waiting()
 
     def check(self, client: Session, publication: DetachedPublication) -> None:
-        """Raise NotPermittedError if a connected client may not publish this."""
+        """Raise NotPermittedError if the connected client may not send this publication."""
         self._intake.published(client, publication.payload)
 
     def _send_waiting(self) -> None:
@@ -79,12 +79,12 @@ class DetachedPublishers:
             self.in_flight.append((session, done))
 
     def resume(self) -> None:
-        """Send what is not acknowledged and what has waited, as a recovery has ended."""
+        """After a recovery, resend the unacknowledged publications and send the waiting ones."""
         view = self._membership.view
         assert view is not None, "a recovery without a view"
         in_flight = [session for session, _ in self.in_flight]
         for session in (*in_flight, *(session for session, _, _ in self._waiting)):
-            # By the same access point as the client's own publications, which must not overtake it.
+            # Use the client's own access point, so that its later publications cannot overtake this one.
             client = self._table.by_client_id.get(session.client_id, session)
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
         self._intake.send_unacknowledged(in_flight)

@@ -1,8 +1,8 @@
-"""What the home of a kept MQTT session does beyond a durable session: it stores packet identifiers and the will.
+"""Stores the extra state of a persistent MQTT session: its packet identifiers and its will.
 
-Both are part of the session's state, so they survive a crash and move with the session. `cluster/mqtt/exchanges.py` and
-`receipts.py` say what the identifiers are for. The will is published when the client has been away for its delay, or
-when the session ends before that [3.1.2-8]. After a crash or a move the delay begins anew.
+Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
+`receipts.py` use the identifiers. The will is published once the client has been offline for the will delay, or when
+the session ends earlier [3.1.2-8]. The delay restarts after a crash or a move.
 """
 
 from __future__ import annotations
@@ -24,16 +24,13 @@ from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishA
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
 TICK_MS = 50
-"""How old the clock's time may be when a connection ends; a will must not come early by that."""
+"""How far the clock may lag when a connection ends. It is added to the will delay, so a will is never early."""
 
 Stored = TypeVar("Stored")
 
 
 class MqttSessions:
-    """The MQTT part of all durable sessions of a connection point.
-
-    _early: wills of restored sessions that have ended before it was known who the users are; None once that is known.
-    """
+    """Manages the MQTT state of all durable sessions at a connection point."""
 
     def __init__(
         self,
@@ -51,24 +48,25 @@ class MqttSessions:
         self._journal = journal
         self._publishers = publishers
         self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
+        """Wills of restored sessions that ended before the list of users arrived; None after it has arrived."""
 
     def serve(self) -> None:
-        """Begin to publish wills, as the connection point knows the users and lets clients in."""
+        """Start publishing wills, now that the users are known and their permissions can be checked."""
         early, self._early = self._early, None
         for session, will, guest in early or ():
             self._publish(session, will, guest)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
-        """Tell an MQTT client's new connection which packet identifiers are in use."""
+        """Send the packet identifiers in use to an MQTT client's new connection."""
         state = durable.mqtt
         if state is not None and session.connection is not None and self._table.connections[session.connection].is_mqtt:
             gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
             self._out.write(session, KeptIdentifiers(state.sent, state.received, gone))
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
-        """Do what the client's MQTT connection asks for. Raises Refusal."""
+        """Handle a frame that only MQTT connections may send. Raises Refusal."""
         if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:
-            # A will outlives its connection, so that it is sent again if a slice crashes before it is acknowledged.
+            # Detach the will from its connection, so that it is resent if a slice fails before the acknowledgement.
             self._publishers.publish(session, session.permission, frame.publication)
             return
         durable = session.durable
@@ -107,7 +105,7 @@ class MqttSessions:
             self._out.write(connection.session, Done(request))
 
     def publish_will_if_due(self, durable: DurableSession) -> None:
-        """Publish the will of a session whose client has been away for long enough."""
+        """Publish a session's will if its client has been offline for the will delay."""
         state = durable.mqtt
         if state is None or state.will is None or durable.window or self._early is not None:
             return
@@ -116,7 +114,7 @@ class MqttSessions:
             self.publish_will(self._table.sessions[durable.number])
 
     def publish_will(self, session: Session) -> None:
-        """Publish a session's will, unless it has none, it has moved away, or its user may not be here any more."""
+        """Publish a session's will, unless the session has moved away or its user has been removed."""
         durable = session.durable
         if durable is None or durable.mqtt is None or durable.mqtt.will is None or durable.frozen_to is not None:
             return

@@ -1,7 +1,8 @@
-"""The figures of the whole cluster that MQTT clients find below `$SYS/broker/`, under Mosquitto's names.
+"""Collects the cluster-wide metrics that MQTT clients read under `$SYS/broker/`, using Mosquitto's topic names.
 
-They are not published, or every subscriber of the SDK with the filter `true` would get them, and the matched output.
-A connection point that has a subscriber asks the others for their figures, adds them up, and writes them to it.
+A connection point with a `$SYS` subscriber requests the metrics of all connection points, sums them, and sends them
+directly to the subscriber. As ordinary publications they would also reach the matched output and every SDK subscriber
+with the filter `true`.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ from cluster.messages import AboutFigures, AskBrokerFigures, BrokerFigures, Rela
 from cluster.mqtt.topics import BROKER_TOPICS
 
 ASK_AGAIN_MS = 1000
-"""After so long a question or its answer counts as lost."""
+"""A request for metrics is repeated if the replies are not complete after this time."""
 
 
 class SystemTopics:
-    """Gathers the figures. gauges: returns those of this connection point. interval_s: how long figures are current.
+    """Requests, sums and caches the `$SYS` metrics.
 
-    bytes_received, bytes_sent: of the MQTT clients of this connection point.
-    _answers: by slot, to the question that was asked at `_asked_ms`, which is None while there is no question.
+    Args:
+        gauges: Returns this connection point's own metrics.
+        interval_s: How long the summed metrics are cached.
     """
 
     def __init__(
@@ -51,7 +53,7 @@ class SystemTopics:
         self._current_until_ms = 0
 
     def current(self) -> Mapping[str, int | str] | None:
-        """Return the values by topic, the same object until there are newer ones; None while they are asked for."""
+        """Return the metrics by topic, or None while they are being collected. New values come in a new object."""
         is_due = self._asked_ms is None or self._clock.now_ms - self._asked_ms >= ASK_AGAIN_MS
         if (
             self._clock.now_ms >= self._current_until_ms
@@ -63,11 +65,11 @@ class SystemTopics:
             self._out.relay(
                 Relay(self._membership.slot, list(self._membership.view.connection_points), AskBrokerFigures())
             )
-        # A little longer than until the next question, so that each client's turn comes while they are current.
+        # Keep serving the old values during the next request, so that every client's tick finds some.
         return self._values if self._values and self._clock.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
 
     def received(self, sender: int, content: AboutFigures) -> None:
-        """Answer a question, or take an answer."""
+        """Reply to a request for metrics, or record a reply."""
         if self._membership.view is None or self._membership.recovering:
             return
         if isinstance(content, AskBrokerFigures):

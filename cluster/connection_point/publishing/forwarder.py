@@ -1,9 +1,7 @@
-"""Sends publications and changes of subscriptions to access points, many in one message, in the order they came.
+"""Batches publications and subscription changes into messages for the access points, preserving their order.
 
-Publications are gathered until the end of the round, changes until the end of the event. So a client that opens
-thousands of subscriptions costs a few dozen messages, and not one for each. Before a change is added, the publications
-gathered for the same access point are sent, and the other way round: so a client's publications and changes keep their
-order.
+Publications are buffered until the end of the round, and changes until the end of the event, so thousands of new
+subscriptions need only a few dozen messages. Adding one kind first flushes the other kind for the same access point.
 """
 
 from __future__ import annotations
@@ -15,14 +13,14 @@ from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send,
 
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
-"""A message is full with so many changes or bytes of normal forms; a matcher takes some ten milliseconds for either."""
+"""A message holds at most MESSAGE_CHANGES changes or about this many bytes. Either takes a matcher about 10 ms."""
 
 Taken = tuple[Run, bytes, bytes]
-"""Publications of one frame: their run, lengths and payload."""
+"""The run, lengths and payload of one Publish frame."""
 
 
 class Forwarder:
-    """Gathers messages. For each access point it holds publications or changes, never both."""
+    """The send buffers. An access point's buffer holds either publications or changes, never both."""
 
     def __init__(self, out: Output) -> None:
         self._out = out
@@ -33,33 +31,33 @@ class Forwarder:
         return bool(self._publications or self._changes)
 
     def publish(self, access_point: Peer, taken: Taken) -> None:
-        """Send these publications to the access point with the next message."""
+        """Buffer publications for an access point."""
         if self._changes:
             self._send_changes(access_point)
         self._publications[access_point].append(taken)
 
     def change(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
-        """Send these changes to the access point with the next message."""
+        """Buffer subscription changes for an access point."""
         self._send_publications(access_point)
         self._changes.setdefault(access_point, []).extend(changes)
 
     def send(self, access_point: Peer) -> None:
-        """Send what was gathered for this access point."""
+        """Flush the buffer of one access point."""
         self._send_changes(access_point)
         self._send_publications(access_point)
 
     def send_changes(self) -> None:
-        """Send all changes that were gathered."""
+        """Flush all buffered subscription changes."""
         for access_point in list(self._changes):
             self._send_changes(access_point)
 
     def send_all(self) -> None:
-        """Send everything that was gathered."""
+        """Flush all buffers."""
         for access_point in [*self._changes, *self._publications]:
             self.send(access_point)
 
     def discard(self) -> None:
-        """Throw away what was gathered, as a recovery begins."""
+        """Discard all buffers when a recovery starts."""
         self._publications.clear()
         self._changes.clear()
 

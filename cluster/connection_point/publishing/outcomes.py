@@ -1,13 +1,12 @@
-"""The books of what clients have published: at each moment, exactly
+"""Counts the outcomes of publications. This equation holds at all times:
 
     accepted = matched + unmatched + rejected + repeated + abandoned + in flight
 
-Each acknowledgement says what became of its publications, also when their publisher has disconnected meanwhile. But if
-a slice dies before that, nobody sends the publications of a disconnected publisher again. What became of them stays
-unknown, and they count as abandoned. That breaks no promise, as they were never acknowledged.
+Acknowledgements carry the outcomes, and are counted even if the publisher has disconnected. If a slice fails first, a
+disconnected publisher's publications are not resent and count as abandoned. No guarantee is broken, because they were
+never acknowledged.
 
-After a recovery a publication may be acknowledged a second time, together with others. Then its first outcome stands,
-and of the second acknowledgement only what is new is counted.
+A publication may be acknowledged again after a recovery. Only its first outcome is counted.
 """
 
 from __future__ import annotations
@@ -20,25 +19,22 @@ OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome
 
 
 class OutcomeCounters:
-    """Counts outcomes.
-
-    _orphans: for publishers that have disconnected, by the key that they published under: the last sequence that was
-              acknowledged, and the last one that they sent.
-    """
+    """Updates the outcome counters from acknowledgements."""
 
     def __init__(self, counters: MutableMapping[str, int]) -> None:
         self._counters = counters
         self._orphans: dict[int, tuple[int, int]] = {}
+        """The last acknowledged and last sent sequence of each disconnected publisher with publications in flight."""
         counters.update(dict.fromkeys((*OUTCOMES, "abandoned"), 0))
 
     @property
     def in_flight(self) -> int:
-        """How many publications were accepted whose outcome is not known."""
+        """The number of accepted publications whose outcome is not known yet."""
         known = sum(self._counters[outcome] for outcome in OUTCOMES)
         return self._counters["accepted"] - known - self._counters["abandoned"]
 
     def record(self, count: int, outcome: tuple[int, int, int]) -> None:
-        """Count acknowledged publications. outcome: how many are matched, rejected and repeated, as exit points say."""
+        """Count acknowledged publications. `outcome` holds the numbers of matched, rejected and duplicate ones."""
         counters = self._counters
         if outcome[0] >= count:
             counters["outcome_matched"] += count
@@ -52,7 +48,7 @@ class OutcomeCounters:
         counters["outcome_repeated"] += repeated
 
     def disconnected(self, session: Session, *, recovering: bool) -> None:
-        """Take note that a publisher has disconnected. recovering: what it has underway will not be sent again."""
+        """Track a disconnected publisher's in-flight publications, or count them as abandoned during a recovery."""
         publications = session.publications
         if publications.next_sequence is None:
             return
@@ -75,6 +71,6 @@ class OutcomeCounters:
             del self._orphans[publisher]
 
     def abandon_orphans(self) -> None:
-        """Count what disconnected publishers have underway as abandoned, as a recovery begins."""
+        """Count the in-flight publications of disconnected publishers as abandoned when a recovery starts."""
         self._counters["abandoned"] += sum(last - acknowledged for acknowledged, last in self._orphans.values())
         self._orphans.clear()

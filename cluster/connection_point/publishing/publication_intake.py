@@ -1,14 +1,15 @@
-"""From Publish to Acknowledged: takes a client's publications and sends them to its access point, in their order.
+"""Accepts a client's publications, forwards them in order to its access point, and acknowledges them.
 
-They are forwarded without being decoded (`forwarder.py`), kept until they are acknowledged, and sent again after a
-recovery. A client's window bounds what is kept for it, the pool what is kept for all clients. What was published with
-`valid_for` is acknowledged when it is matched and on disk.
+Publications are forwarded without being decoded, buffered until they are acknowledged, and resent after a recovery. The
+client's window bounds its buffer, and a pool bounds the total. A publication with `valid_for` is acknowledged once it
+is both matched and on disk.
 
-Some acknowledgements only free memory and credit, and no program waits for them: those of publications with
-`ack="none"` that are not valid for a while and not rejected. They are put off until the next tick (50 ms) and told in
-one frame, as long as the client has half of its window left and any frame would still fit. So at 1,000 publications a
-second 20 frames are enough. If the connection breaks off before, the client sends these publications again, and they
-are left out as doubles; if it ends with Bye, the client is told first.
+No application waits for the acknowledgement of a publication with `ack="none"` or QoS 0, unless it is rejected or has
+`valid_for`. Such acknowledgements only return credit, so they are deferred and sent in one frame:
+
+* to an SDK client on the next Tick (50 ms), or earlier if it is running out of credit. If the connection drops first,
+  the client resends the publications and the cluster deduplicates them.
+* to an MQTT client after REPORT_EVERY publications, or when it has used half of its window.
 """
 
 from __future__ import annotations
@@ -40,23 +41,18 @@ from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
 
 NO_CONNECTION = 1 << 62
-"""A number that no connection has, for a request whose answer goes to nobody."""
+"""A connection number that is never used, for requests whose reply is discarded."""
 REPORT_EVERY = 64
-"""A client that asks for credit is told unasked after so many publications, each client at another one: else devices
-that began together would all ask in the same second."""
+"""An MQTT client's credit is renewed after this many QoS 0 publications. The phase differs between clients, so devices
+that started together are not all renewed at once.
+"""
 
 _Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
 """One acknowledgement of an `Acknowledge` message, with its outcome."""
 
 
 class PublicationIntake:
-    """Takes publications, passes them on, and acknowledges them.
-
-    credit:     how much each client may publish.
-    books:      what became of publications.
-    _untold:    by key, the sessions that will be told of acknowledgements with the next tick.
-    _durable:   durable sessions, by the number that their present connection publishes under.
-    """
+    """Handles Publish frames and the exit points' acknowledgements."""
 
     def __init__(
         self,
@@ -84,13 +80,15 @@ class PublicationIntake:
         self._recent = recent
         self._forwarder = forwarder
         self._journal = journal
-        # The last portion, and the last claim for a replacing key, for which an acknowledgement waits, or has waited.
+        # The latest journal batch, and the latest claim on a replacing key, that any acknowledgement has waited for.
         self._settled_in = self._claimed_in = 0
         self._validity = validity
         self.credit = PublisherCredit(config, clock, table, counters)
         self.outcomes = OutcomeCounters(self._counters)
         self._deferred: dict[int, Session] = {}
+        """Sessions, by key, whose acknowledgements are sent on the next Tick."""
         self._durable: dict[int, Session] = {}
+        """Durable sessions and detached publishers, by the number that they currently publish under."""
 
     def validate(self, session: Session, frame: frames.Publish) -> None:
         """Check that a client's frame is well-formed. Raises Refusal."""
@@ -123,7 +121,7 @@ class PublicationIntake:
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
 
     def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
-        """Take the publications of a well-formed frame. Raises Refusal for a wrong sequence, or without credit."""
+        """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit."""
         publications, first = session.publications, frame.first_sequence
         lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
         count, size = len(lengths) // 4, len(payload)
@@ -196,15 +194,15 @@ class PublicationIntake:
         self.credit.first(session, first)
 
     def published(self, session: Session, publication: bytes) -> bytes:
-        """Return a client's publication as subscribers get it. Raises NotPermittedError."""
+        """Return a publication with the user's role applied to it. Raises NotPermittedError."""
         return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
-        """Withdraw what is valid under a client's replacing key, if its user may; the answer goes to `connection`."""
+        """Withdraw the valid publication with a replacing key, if the user is allowed to. Reply to `connection`."""
         permits = _permits(session)
         used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if used != key:
-            # The user may have published under the plain key while it had another role.
+            # The user may have published under the unprefixed key with an earlier role.
             self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
         self._validity.unpublish_key(connection, request, used, permits)
 
@@ -300,36 +298,33 @@ class PublicationIntake:
         self._out.write(session, frames.Acknowledged(publications.reported, window, window_bytes, rejected, not_kept))
 
     def report_deferred(self, session: Session) -> None:
-        """Tell the client of acknowledgements that were put off, as it needs credit or is about to be closed."""
+        """Send a session's deferred acknowledgements before its connection is closed."""
         if session.key in self._deferred:
             self._report(session, [], [])
 
     def tick(self, former_ms: int) -> None:
-        """Tell all clients of acknowledgements that were put off, and of credit that has come back with time.
-
-        former_ms: the time of the tick before.
-        """
+        """Send deferred acknowledgements, and new credit for throttled clients. `former_ms` is the previous Tick."""
         for session in [*self._deferred.values(), *self.credit.due(self._clock.now_ms - former_ms if former_ms else 0)]:
             self._report(session, [], [])
 
     # Sessions -----------------------------------------------------------------------------------------------------
 
     def knows(self, number: int) -> bool:
-        """Tell whether a durable session publishes under this number."""
+        """Return whether a durable session or a detached publisher publishes under this number."""
         return number in self._durable
 
     def begin(self, number: int, session: Session) -> None:
-        """Take note of the number that a durable session's new connection publishes under."""
+        """Register the number under which a durable session's new connection, or a detached publisher, publishes."""
         self._durable[number] = session
 
     def disconnected(self, session: Session) -> None:
-        """Take note that a session's connection has ended; its acknowledgements are told to nobody any more."""
+        """Release a session's credit and deferred acknowledgements when its connection ends."""
         self._deferred.pop(session.key, None)
         self.outcomes.disconnected(session, recovering=self._membership.recovering)
         self.credit.disconnected(session)
 
     def end(self, session: Session) -> None:
-        """Forget what a durable session's last connection has published; the next one has another number."""
+        """Reset a durable session's publishing state. Its next connection publishes under a new number."""
         publications = session.publications
         del self._durable[publications.key & SESSION_MASK]
         self._deferred.pop(session.key, None)
@@ -337,7 +332,8 @@ class PublicationIntake:
         publications.unacknowledged.clear()
         publications.sizes.clear()
         publications.refused = RefusedPublications()
-        # The next connection may be sent credit before it has published, and that frame acknowledges these numbers.
+        # The next connection may get an Acknowledged frame for credit before it publishes, and that frame would carry
+        # these sequences.
         publications.acknowledged = publications.settled = publications.awaited = 0
         publications.not_kept.clear()
         publications.flight_bytes = publications.unreported_bytes = 0
@@ -348,15 +344,15 @@ class PublicationIntake:
     # Recovery -----------------------------------------------------------------------------------------------------
 
     def start_recovery(self) -> None:
-        """Take note that a recovery begins."""
+        """Abandon the publications that a recovery will not resend."""
         self.outcomes.abandon_orphans()
 
     def send_again(self) -> None:
-        """Send all publications that are not acknowledged again, after a recovery."""
+        """Resend all unacknowledged publications after a recovery."""
         self.send_unacknowledged(self._table.sessions.values())
 
     def send_unacknowledged(self, sessions: Iterable[Session]) -> None:
-        """Send again what these sessions have published and is not acknowledged."""
+        """Resend the unacknowledged publications of these sessions."""
         counts: dict[Peer, int] = {}
         for session in sessions:
             access_point = session.access_point
@@ -370,8 +366,10 @@ class PublicationIntake:
 
 
 def _permits(session: Session) -> Permits | None:
-    """Return which valid publications a client may replace: its own, whatever its role was then, and those that it
-    could have published. None for all."""
+    """Return a predicate for the valid publications that a client may replace, or None if it may replace all.
+
+    A client may replace its own publications, and any that its current role would allow it to publish.
+    """
     client_id, permission = session.client_id, session.permission
     if permission.unrestricted_publish:
         return None
@@ -379,6 +377,6 @@ def _permits(session: Session) -> Permits | None:
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record that a publication may not replace a valid one, unless another instance has the session by now."""
+    """Record that a publication may not replace a valid one, unless another client instance now has the session."""
     if session.instance == instance:
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

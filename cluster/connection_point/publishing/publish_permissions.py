@@ -1,10 +1,10 @@
-"""Applies a user's permission to what it publishes, before it goes into the cluster.
+"""Applies a user's permission to its publications before they enter the cluster.
 
-A refused publication keeps its place: its payload becomes a single byte that no publication begins with, so that all
-matchers reject it, in its order, and all counts stay right. The client is told the reason that is kept here.
+A refused publication keeps its sequence number. Its payload is replaced by one invalid byte, so the matchers reject it
+in order and all counters stay consistent. The reason is stored here and sent to the client with the acknowledgement.
 
-A publication that is sent twice, as its publisher has connected again, is judged twice, and the permission may have
-changed meanwhile. Then the first outcome stands, which the exit point remembers.
+A publication resent after a reconnect is authorised again, possibly under a changed permission. The exit point
+remembers the first outcome, which stays in effect.
 """
 
 from __future__ import annotations
@@ -17,24 +17,22 @@ from cluster.errors import NotPermittedError
 from cluster.wire import columns
 
 REFUSED: Final = b"\xc1"
-"""In place of a refused publication: the byte that msgpack never uses."""
+"""The payload that replaces a refused publication: the one byte that msgpack never uses."""
 
 
 @dataclass(slots=True)
 class RefusedPublications:
-    """The refused publications of one connection that are not acknowledged.
-
-    reasons: by sequence.
-    """
+    """The reasons, by sequence, for a connection's refused publications that are not yet acknowledged."""
 
     reasons: dict[int, str] = field(default_factory=dict)
 
     def authorize(
         self, published: Callable[[bytes], bytes], first_sequence: int, lengths: bytes, payload: bytes
     ) -> tuple[bytes, bytes, int]:
-        """Return the lengths and payload as others get them, and how many publications are refused.
+        """Apply a permission to a frame's publications. Return the new lengths and payload, and the number refused.
 
-        published: `Permission.published` of the user.
+        Args:
+            published: The user's `Permission.published`.
         """
         pieces = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
         refused = 0
@@ -48,12 +46,12 @@ class RefusedPublications:
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces), refused
 
     def with_reasons(self, rejected: list[tuple[int, str]]) -> list[tuple[int, str]]:
-        """Return what the exit point says is rejected, with the reasons that are known here."""
+        """Replace the exit point's rejection reasons with the permission errors recorded here."""
         if not self.reasons:
             return rejected
         return [(sequence, self.reasons.get(sequence, reason)) for sequence, reason in rejected]
 
     def release(self, upto: int) -> None:
-        """Forget those up to a sequence, as the client has been told."""
+        """Drop the reasons up to an acknowledged sequence."""
         if self.reasons:
             self.reasons = {sequence: reason for sequence, reason in self.reasons.items() if sequence > upto}

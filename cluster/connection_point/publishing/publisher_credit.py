@@ -1,23 +1,21 @@
-"""How much a client may publish before its next acknowledgement: its credit.
+"""Credit-based flow control for publishers.
 
-Welcome and each acknowledgement tell a client its window: how many publications it may have sent beyond the
-acknowledged ones. That is the least of
+Welcome and each Acknowledged frame grant a window: the number of publications that the client may have unacknowledged.
+The window is the minimum of
 
-    flow.publish_window   the same for everybody
-    its start             flow.publish_first_window, and GROWTH more with each accepted publication. A whole window
-                          of malformed ones would hold others up for 50 ms; MQTT clients and conditions can send none.
-                          An SDK from before rules starts with OLD_SDK_WINDOW at least
-    its standing          rises by 1 with each publication that is accepted, and falls by 100 with each that is refused.
-                          While the cluster refuses very many (REFUSED_PER_S), new clients, and those whose publications
-                          were refused, get STANDING_LEAST at most
-    its user's budget     what is left of the rates in its role (`users/budgets.py`); nothing while it is overdrawn
+    flow.publish_window   the configured maximum
+    slow start            flow.publish_first_window, plus GROWTH for each accepted publication. Without it, a full
+                          window of malformed publications would stall other clients for 50 ms. MQTT clients and
+                          conditions cannot send malformed ones, and are exempt
+    standing              rises by 1 for each accepted publication and falls by 100 for each rejected one
+    the user's budget     the rate limits of its role (`users/budgets.py`); zero while the budget is overdrawn
 
-So a client that publishes too fast, or malformed publications, is slowed down and never cut off. The window
-opens again with time: `due` names the clients that are to be told. A client that sends more than any window has allowed
-breaks the protocol, and ends with over_credit. An MQTT will needs no credit (`detached_publishers.py`). If a place
-were reserved for it instead, a window of 1 would be closed, and nothing would open it again.
+So a client that publishes too fast, or sends malformed publications, is throttled but not disconnected. Only a client
+that exceeds every window granted to it is disconnected, with `over_credit`. An MQTT will needs no credit: reserving a
+place for it would close a window of 1 permanently.
 
-The window in bytes bounds what is kept for a client, and the pool what is kept for all of them.
+A second window, in bytes, bounds the buffer for one client, and a pool bounds the total. An MQTT client's last
+publication may overshoot the byte window.
 """
 
 from __future__ import annotations
@@ -33,29 +31,24 @@ from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
 GROWTH: Final = 8
-"""A client that publishes at full speed has the whole window after two acknowledgements."""
+"""Window growth per accepted publication. At full speed, the window is fully open after two acknowledgements."""
 OLD_SDK_WINDOW: Final = 4096
-"""The first window of an SDK from before rules. It takes lists in batches of a quarter of its window, 1,024 at most, so
-with a smaller one the lists that it publishes concurrently would interleave."""
+"""The initial window for SDK versions without rule support. They split lists into batches of a quarter window (at most
+1,024), so a smaller window would interleave lists that are published concurrently.
+"""
 STANDINGS: Final = 2
-"""The best standing, in windows: so a few refused publications change nothing."""
+"""The maximum standing, in full windows. It exceeds one window so that a few rejections have no effect."""
 STANDING_LEAST: Final = 16
 REFUSED_COSTS: Final = 100
-"""What a refused publication takes of the standing."""
+"""The standing lost for each rejected publication."""
 REFUSED_PER_S: Final = 1000
-"""Refused publications of all clients. While there are more, newcomers begin with STANDING_LEAST, so that a client that
-connects again and again gets no whole window each time; and whoever has published one of them gets no more."""
+"""Above this rate of rejections over all clients, new clients and clients with rejections are limited to
+STANDING_LEAST. This stops a client from regaining a full window by reconnecting.
+"""
 
 
 class PublisherCredit:
-    """The credit of all clients.
-
-    publishers: how many sessions have published. pool_bytes: unacknowledged payload of all sessions.
-    _budgets:   by user and rates, as one user's tokens may name different roles. A client without a user has one of
-                its own, from its first refused publication on.
-    best:       the best standing.
-    _held:      by key, the sessions that were told that they may send nothing for now.
-    """
+    """Computes and enforces the windows of all publishers."""
 
     def __init__(self, config: Config, clock: Clock, table: ClientTable, counters: Counters) -> None:
         self._limits = config.client_limits
@@ -64,16 +57,21 @@ class PublisherCredit:
         self._table = table
         self._counters = counters
         self.publishers = 0
+        """The number of connected sessions that have published."""
         self.pool_bytes = 0
+        """Unacknowledged payload bytes of all sessions."""
         self._budgets: dict[tuple[str, int | None, int | None], PublishingBudget] = {}
+        """Rate limiters by user and rates, since one user's tokens may name different roles."""
         self._held: dict[int, Session] = {}
+        """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * self._flow.publish_window
+        """The maximum standing."""
 
     # The window -----------------------------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> tuple[int, int]:
-        """Return the window, in publications and bytes, that Welcome tells."""
+        """Initialise a connection's credit, and return the window for Welcome in publications and bytes."""
         flow, own = self._flow, session.publications
         own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
@@ -83,11 +81,11 @@ class PublisherCredit:
             own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
         own.budget = self._join_budget(session) if session.permission.user else None
         window = self.renew(session)
-        own.granted_window_bytes = 0  # so that the client soon hears of its first acknowledgement
+        own.granted_window_bytes = 0  # forces the first acknowledgement to be sent at once
         return window
 
     def renew(self, session: Session) -> tuple[int, int]:
-        """Return the window that an acknowledgement tells, and remember it."""
+        """Grant a new window, and return it in publications and bytes."""
         own = session.publications
         window, window_bytes = self._window(session)
         own.granted_window, own.granted_window_bytes = window, window_bytes
@@ -117,11 +115,11 @@ class PublisherCredit:
 
     @property
     def _is_calm(self) -> bool:
-        """Whether no more than REFUSED_PER_S are refused."""
+        """Whether the rate of rejections over all clients is within REFUSED_PER_S."""
         return self._refused.refill(self._clock.now_ms) >= 0
 
     def lasts(self, session: Session) -> bool:
-        """Tell whether the credit that the client knows of will last until the next tick."""
+        """Return whether the client has enough credit left for its acknowledgements to wait until the next Tick."""
         own = session.publications
         assert own.next_sequence is not None, "it has published"
         window, window_bytes = self._window(session)
@@ -132,18 +130,18 @@ class PublisherCredit:
         )
 
     def due(self, elapsed_ms: int) -> list[Session]:
-        """Return the clients that may publish again. elapsed_ms: since the last call."""
+        """Return the throttled sessions that may publish again, and add `elapsed_ms` to the throttling metric."""
         self._counters["throttled_publish_us"] += 1000 * elapsed_ms * len(self._held)
         return [session for session in self._held.values() if self._window(session)[0]]
 
-    # What is published ----------------------------------------------------------------------------------------------
+    # Accounting -------------------------------------------------------------------------------------------------
 
     def take(self, session: Session, last: int, count: int, size: int) -> None:
-        """Count publications that a client has sent, up to the sequence `last`. Raises Refusal if it had no credit."""
+        """Charge publications up to the sequence `last` to the client's credit. Raises Refusal if it is exceeded."""
         flow, own = self._flow, session.publications
         if last > own.credit_upto:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
-        # The byte window may have shrunk after the client used it; the configured one is the contract.
+        # Enforce the configured byte window, since the granted one may have shrunk after the client used it.
         if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > flow.publish_window_bytes:
             raise Refusal("over_credit", f"more than {flow.publish_window_bytes} bytes are unacknowledged")
         own.flight_bytes += size
@@ -152,13 +150,13 @@ class PublisherCredit:
             own.budget.publish(count, size, self._clock.now_ms)
 
     def first(self, session: Session, sequence: int) -> None:
-        """Take note that a client begins to publish, with this sequence."""
+        """Start the window at the client's first sequence."""
         own = session.publications
         own.credit_upto = sequence - 1 + own.granted_window
         self.publishers += 1
 
     def acknowledged(self, session: Session, count: int, refused: int) -> None:
-        """Take note of what became of publications: `count` are acknowledged, `refused` of them were refused."""
+        """Update the slow start and the standing for `count` acknowledged publications, `refused` of them rejected."""
         own = session.publications
         own.earned_window += GROWTH * max(count - refused, 0)
         if not refused and own.standing == self.best:
@@ -173,7 +171,7 @@ class PublisherCredit:
             own.budget.refuse(refused, now_ms)
 
     def disconnected(self, session: Session) -> None:
-        """Take note that a session's connection has ended."""
+        """Release the credit of a session whose connection has ended."""
         own = session.publications
         self._held.pop(session.key, None)
         self.pool_bytes -= own.flight_bytes
@@ -185,7 +183,7 @@ class PublisherCredit:
     # Budgets --------------------------------------------------------------------------------------------------------
 
     def _join_budget(self, session: Session) -> PublishingBudget:
-        """Count the client among those that share its user's budget, and return that."""
+        """Add the client to its user's rate limiter, and return the limiter."""
         limits = session.permission.limits
         key = session.permission.user, *limits.rates
         budget = self._budgets.get(key)
@@ -195,6 +193,6 @@ class PublisherCredit:
         return budget
 
     def drop_idle_budgets(self) -> None:
-        """Forget the budgets of users of which nothing is used; called now and then."""
+        """Drop the rate limiters of idle users."""
         for key in [key for key, budget in self._budgets.items() if budget.is_unused(self._clock.now_ms)]:
             del self._budgets[key]

@@ -1,6 +1,6 @@
-"""A connection point's part in defined conditions (`cluster/conditions/`). In reading order:
+"""The connection point's part in running conditions (`cluster/conditions/`).
 
-requests   clients define, remove and list conditions, and subscribe with shared rules: the coordinator decides
-running    the conditions whose durable session lives here, each with a connection that has no socket
-audience   which subscriptions get a result that they match
+requests   passes clients' requests about conditions and shared rules to the coordinator
+running    runs the conditions whose durable session is stored here
+audience   decides which matching subscriptions receive a condition's result
 """

@@ -1,12 +1,12 @@
-"""Decides which subscriptions get a result of a condition that the matchers have found for them.
+"""Decides which of the matching subscriptions receive a condition's result.
 
-A result often repeats a reading's attributes. If every matching subscription got it, defining a condition would double
-the readings of other subscribers, and a condition would take its own results. So a result goes only to:
+A result often repeats the attributes of a reading. If every matching subscription received it, subscribers would see
+readings twice, and a condition would consume its own results. So a result is delivered only to:
 
-* a subscription that it matches by an alternative of the filter that names the attribute `condition`, if the user may
-  receive it (`Permission.admits`);
-* the subscriptions of its shared rule;
-* a condition that is defined with `of`. That one gets nothing else, whatever attributes clients publish.
+* a subscription that matches through a branch of its filter that names the attribute `condition`, if the user may
+  receive the result (`Permission.admits`);
+* the subscriptions to the shared rule that produced it;
+* a condition defined with `of`, which receives nothing but results, whatever attributes clients publish.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _NAME_BYTES = NAME_ATTRIBUTE.encode()
 
 
 def has_results(runs: list[tuple[str, int, int]]) -> bool:
-    """Tell whether a condition has published any of these runs."""
+    """Return whether a condition published any of these runs."""
     for run in runs:  # noqa: SIM110  on every delivery's way, where `any` takes twice as long
         if run[0].startswith(PUBLISHER_PREFIX):
             return True
@@ -43,12 +43,12 @@ def has_results(runs: list[tuple[str, int, int]]) -> bool:
 
 
 def takes_results_only(session: Session) -> bool:
-    """Tell whether this is the session of a condition that is defined with `of`."""
+    """Return whether this is the session of a condition defined with `of`."""
     return session.is_condition and OF_RESULTS in session.subscriptions.held
 
 
 def addressed(session: Session, chunk: Chunk) -> Chunk:
-    """Return the chunk without the hits that are not meant for the session."""
+    """Return the chunk without the matches that the session must not receive."""
     if not has_results(chunk.runs) and not takes_results_only(session):
         return chunk
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
@@ -66,7 +66,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
 
 
 def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
-    """Return the valid publications without the results that are not meant for a subscription."""
+    """Return the valid publications without the condition results that the subscription must not receive."""
     return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
 
 
@@ -88,7 +88,7 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
 
 
 def _own_filter(session: Session, number: int) -> Tree:
-    """Return a subscription's filter without the permission, with the present values of its `$names`."""
+    """Return a subscription's filter as the client wrote it, with the current values of its `$names` filled in."""
     filters = session.context_filters
     if filters is not None and number in filters.by_number:
         return filters.exact(number)
@@ -97,7 +97,7 @@ def _own_filter(session: Session, number: int) -> Tree:
 
 @lru_cache(maxsize=1024)
 def _asking(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
-    """Return the conjunctions of a normal form that name the attribute, and whether these are all."""
+    """Return the conjunctions of a normal form that name the attribute, and whether all of them do."""
     form = decode_normal(encoded)
     asking = conjunctions_naming(form, attribute)
     return asking, len(asking) == len(form)

@@ -1,8 +1,8 @@
-"""Checks what clients ask about conditions, passes it on to the coordinator, and gives them the answer.
+"""Validates clients' requests about conditions, passes them to the coordinator, and returns its replies.
 
-A subscription with a shared rule is a subscription to the results of a condition. Its Subscribe frame waits until the
-coordinator has that condition running, so that the rule takes all that is published after Done. The leases of such
-conditions are renewed from here for as long as any session has such a subscription, connected or not.
+A subscription with a shared rule subscribes to the results of a condition. Its Subscribe frame waits until that
+condition is running, so the rule sees everything published after Done. This module renews the condition's lease as long
+as any session here, connected or not, has such a subscription.
 """
 
 from __future__ import annotations
@@ -29,28 +29,23 @@ from cluster.users.permission import Permission
 from cluster.wire import frames
 
 REQUEST_US: Final = 2000
-"""What a request counts as in its client's budget for filters: the coordinator's work is in it."""
+"""The cost of one request, charged to the client's filter budget. It includes the coordinator's work."""
 RENEWALS_PER_LEASE: Final = 4
 
 
 @dataclass(slots=True)
 class AskedCondition:
-    """The request of a connection that the coordinator is asked about.
-
-    request: the client's number of it. answer: to a Subscribe frame, until that is handled.
-    """
+    """A client's request that was passed to the coordinator."""
 
     request: int
+    """The client's request number."""
     message: ConditionRequest
     answer: ConditionAnswer | None = None
+    """The coordinator's reply for a shared rule, stored until the waiting Subscribe frame is handled."""
 
 
 class ConditionRequests:
-    """The requests that are underway, one for each connection at most.
-
-    _asked: by connection. _connections: by the number of the message.
-    _leased: by name, the shared rules that have subscribers here. _due_ms: when their leases are renewed next.
-    """
+    """Tracks the pending condition requests, at most one per connection."""
 
     def __init__(
         self,
@@ -74,21 +69,23 @@ class ConditionRequests:
         self._renew_ms = 1000 * config.folding.shared_lease_s // RENEWALS_PER_LEASE
         self._due_ms = 0
         self._leased: dict[str, Definition] = {}
+        """The shared rules that have subscribers here, by name."""
         self._asked: dict[int, AskedCondition] = {}
         self._connections: dict[int, int] = {}
+        """The connection number for each pending message number."""
         self._last_number = 0
 
     # Named conditions --------------------------------------------------------------------------------------------
 
     def must_wait(self, connection: Connection, frame: frames.Define) -> bool:
-        """Tell whether a request has to wait: for the answer to the last one, for the budget, or for the worker."""
+        """Return whether a Define must wait for the previous reply, the filter budget or the parser's worker."""
         if connection.number in self._asked or self._filter_work.must_wait(connection, frame.filter):
             return True
         session, parsing = connection.session, self._filter_parsing
         return session is not None and parsing.must_wait(session, parsing.definition(session, frame), frame.filter)
 
     def define(self, connection: Connection, session: Session, frame: frames.Define) -> None:
-        """Check a request and pass it on, or refuse it."""
+        """Validate a Define frame, and either pass it to the coordinator or refuse it."""
         merges, error, definition = self._filter_parsing.definition(session, frame).take()
         self._filter_parsing.forget(connection.number)
         if error is not None:
@@ -103,7 +100,7 @@ class ConditionRequests:
     # Shared rules ------------------------------------------------------------------------------------------------
 
     def awaits_shared(self, connection: Connection, session: Session, frame: frames.Subscribe) -> bool:
-        """Tell whether a subscription has to wait, as its rule is shared and not known to run; ask for that."""
+        """Return whether a Subscribe must wait for its shared rule to start. Request the start if necessary."""
         if not may_be_shared(frame.filter) or not session.knows_shared_rules:
             return False
         asked = self._asked.get(connection.number)
@@ -119,7 +116,7 @@ class ConditionRequests:
         return definition is not None
 
     def refuses_shared(self, connection: Connection, session: Session) -> bool:
-        """Refuse the subscription that has waited if its shared rule cannot run; tell whether that is so."""
+        """Refuse a waiting Subscribe if its shared rule could not start, and return whether it was refused."""
         asked = self._asked.get(connection.number)
         if asked is None or asked.answer is None:
             return False
@@ -131,7 +128,7 @@ class ConditionRequests:
         return bool(asked.answer.code)
 
     def tick(self) -> None:
-        """Renew the leases when it is time, or when a subscriber has another permission."""
+        """Renew the leases when they are due, or when a subscriber's permission has changed."""
         if self._membership.view is not None and (
             self._permissions.renewed_shared or self._clock.now_ms >= self._due_ms
         ):
@@ -140,7 +137,7 @@ class ConditionRequests:
             self._renew_leases()
 
     def _renew_leases(self) -> None:
-        """Tell the coordinator all shared rules that have subscribers here; it starts those that do not run."""
+        """Send the coordinator all shared rules that have subscribers here. It starts any that are not running."""
         known, self._leased = self._leased, {}
         names: dict[str, None] = {}
         for session in self._table.sessions.values():
@@ -171,12 +168,12 @@ class ConditionRequests:
         self._out.append(Send(COORDINATOR_PEER, message))
 
     def ask_again(self) -> None:
-        """Repeat what is not answered, and the leases, as the coordinator may be a new process."""
+        """Resend the pending requests and the leases, since the coordinator may have restarted."""
         self._out.extend(Send(COORDINATOR_PEER, one.message) for one in self._asked.values() if one.answer is None)
         self._due_ms = 0
 
     def answered(self, answer: ConditionAnswer) -> None:
-        """Take the coordinator's answer."""
+        """Handle the coordinator's reply to a request."""
         number = self._connections.get(answer.number)
         if number is None:
             return
@@ -189,14 +186,14 @@ class ConditionRequests:
         self._out.write(connection.session, _frame(asked.request, answer))
 
     def cancel(self, connection: Connection) -> None:
-        """Forget the request of a connection, if it has one."""
+        """Drop the connection's pending request, if any."""
         asked = self._asked.pop(connection.number, None)
         if asked is not None:
             del self._connections[asked.message.number]
 
 
 def _of(definition: Definition, permission: Permission) -> Definition:
-    """Return the definition with the user who asks for it."""
+    """Return the definition with the requesting user and role filled in."""
     return replace(definition, user=permission.user, role=permission.role)
 
 

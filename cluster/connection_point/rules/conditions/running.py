@@ -1,7 +1,8 @@
-"""Runs the conditions whose durable session lives at this connection point, and clears away those that are gone.
+"""Runs the conditions whose durable session is stored at this connection point, and cleans up removed ones.
 
-Each has a runner (`cluster/conditions/runner.py`) and a connection without a socket. A session that comes from disk or
-from another connection point gets a runner with the next look; the coordinator is needed only to begin a new one.
+Each condition has a runner (`cluster/conditions/runner.py`), which acts as a client without a socket. A periodic scan
+starts runners for sessions that were restored from disk or moved here. The coordinator is needed only to start a new
+condition.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ from cluster.wire import frames
 from cluster.wire.results import PUBLISHER_PREFIX
 
 FIRST_CONNECTION: Final = -(1 << 40)
-"""The connections of runners are numbered from here downwards."""
+"""Runners get connection numbers below this value."""
 LOOK_MS: Final = 250
 RECEIVE_WINDOW: Final = 256
 MAX_DELIVER: Final = 1 << 30
-"""A result never goes to the dead letters."""
+"""Effectively unlimited, so that a result never becomes a dead letter."""
 
 
 class ConditionEndpoint(ClientEndpoint):
@@ -65,12 +66,7 @@ class ConditionEndpoint(ClientEndpoint):
 
 
 class RunningConditions:
-    """The runners of one connection point. take: has the machine handle a client's bytes.
-
-    runners:  by the number of their connection; one stays until the frames written to it are handled.
-    _written: what the machine has written to runners, and they have not got yet.
-    _version: of the definitions; 0 while the cluster has never had a condition.
-    """
+    """Starts, feeds and stops the condition runners of one connection point."""
 
     def __init__(
         self,
@@ -107,15 +103,17 @@ class RunningConditions:
             1000 * config.valid.for_s_max,
         )
         self._endpoints: dict[int, ConditionEndpoint] = {}
+        """Endpoints by connection number. A closed endpoint stays until its buffered frames are handled."""
         self._definitions: dict[str, Definition] = {}
         self._version = 0
+        """The version of the definitions; 0 if the cluster has never had a condition."""
         self._next_connection = FIRST_CONNECTION
         self._looked_ms = 0
 
     # Which conditions run here -----------------------------------------------------------------------------------
 
     def instructed(self, message: Definitions | StartCondition) -> None:
-        """Take the coordinator's list, or begin a condition as it asks."""
+        """Apply the coordinator's list of definitions, or start a condition at its request."""
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = {one.name: one for one in message.definitions}
@@ -133,7 +131,7 @@ class RunningConditions:
             self._connect(definition, new_instance(definition.generation, self._clock.time_us))
 
     def tick(self) -> None:
-        """Now and then, look for sessions without a runner, and repeat reports that have had no effect."""
+        """Periodically start runners for sessions that lack one, and resend unconfirmed status reports."""
         if self._version and self._clock.now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = self._clock.now_ms
             self._look()
@@ -144,12 +142,15 @@ class RunningConditions:
         return {one.runner.definition.name for one in self._endpoints.values() if not one.is_closed}
 
     def _is_gone(self, name: str, generation: int) -> bool:
-        """Tell whether a generation was removed or replaced. One above the version is newer than the list here."""
+        """Return whether this generation of a condition was removed or replaced.
+
+        A generation above the current version is newer than the known definitions, and is left alone.
+        """
         definition = self._definitions.get(name)
         return generation <= self._version and (definition is None or definition.generation != generation)
 
     def _look(self) -> None:
-        """Remove the runners, sessions and valid results of generations that are gone; connect the other sessions."""
+        """Remove the runners, sessions and valid results of obsolete conditions, and start any missing runners."""
         for number, endpoint in self._endpoints.items():
             definition = endpoint.runner.definition
             if not endpoint.is_closed and self._is_gone(definition.name, definition.generation):
@@ -179,7 +180,7 @@ class RunningConditions:
             return
         self._next_connection -= 1
         endpoint = self._endpoints[self._next_connection] = ConditionEndpoint(runner, self._out)
-        # The connection may do everything; the definer's permission is a part of the condition's filter.
+        # The connection is unrestricted, because the definer's permission is part of the condition's filter.
         connection = self._connections.new(self._next_connection, endpoint)
         self._connections.add(connection)
         hello = frames.Hello(
