@@ -34,7 +34,7 @@ def system_messages(
     """
     waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]
     # Serve the longest-waiting subscriptions first, since new values may arrive before all have been served.
-    due = sorted(waiting, key=attrgetter("figures_turn"))[:SUBSCRIPTIONS_AT_ONCE]
+    due = sorted(waiting, key=attrgetter("metrics_turn"))[:SUBSCRIPTIONS_AT_ONCE]
     for topic, value in values.items() if due else ():
         attributes = {"topic": topic, "value": value}
         if not admits(msgspec.msgpack.encode(attributes)):
