@@ -90,7 +90,6 @@ class Commands(click.Group):
         return [entry.name for entry in _entries()]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import and return the named command, or None if it does not exist."""
         del ctx
         for entry in _entries():
             if entry.name == cmd_name:
@@ -102,7 +101,6 @@ class Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the command named by the first argument, or fail and suggest a similar name."""
         name = args[0] if args else ""
         names = self.list_commands(ctx)
         if name not in names and not name.startswith("-"):

@@ -49,7 +49,6 @@ __all__ = ["Broker", "launch", "prepare_environment", "read_status"]
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
 POLL_S = 0.05
-"""Interval between status polls while the cluster starts."""
 HEARD_S = 60.0
 """How long to wait for the caller to cancel this task after a signal has interrupted Ray's startup."""
 ENDED_S = 10.0
@@ -65,7 +64,6 @@ class Broker:
         self.mqtt_addresses = mqtt_addresses
         """The `host:port` of each connection point that accepts MQTT clients."""
         self.admin = admin
-        """The client for scaling and inspecting the cluster."""
 
     async def status(self) -> dict[str, Any]:
         """Return the cluster's status document. Raises KittiwakeError while the coordinator is unreachable."""
@@ -304,7 +302,6 @@ async def _start(
 
 
 def _pending_step(status: dict[str, Any]) -> str:
-    """Describe what a starting cluster is waiting for, given its status document."""
     loading = [f"{row['layer']} {row['slot']}".replace("_", " ") for row in status["members"] if "pid" not in row]
     if loading:
         return f"loading {', '.join(loading)}"

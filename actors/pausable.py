@@ -14,6 +14,5 @@ class Pausable:
             self._transport.pause_reading()
 
     def resume(self) -> None:
-        """Resume reading."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()

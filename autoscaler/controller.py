@@ -43,7 +43,6 @@ QUIET: Final = ("", "advised", "waiting")
 """Outcomes of decisions that did not lead to a resize request."""
 
 PLURALS: Final = {layer: f"{layer}s" for layer in LAYERS}
-"""Each layer's argument name in the coordinator's `scale` call."""
 
 
 class ResizeRequest(msgspec.Struct, frozen=True):
@@ -136,7 +135,6 @@ class Controller:
 
     @property
     def requested(self) -> dict[str, int]:
-        """The sizes of the resize request in flight, or an empty dict."""
         return {} if self._requested is None else dict(self._requested.decision.targets)
 
     @property
@@ -145,17 +143,14 @@ class Controller:
 
     @property
     def mode(self) -> str:
-        """The effective mode: the operator's override, or else the policy's."""
         return self._decider.mode
 
     @property
     def paused(self) -> bool:
-        """Whether autoscaling is paused."""
         return self._decider.paused
 
     @property
     def last(self) -> Decision | None:
-        """The most recent decision, if any."""
         return self._entries[-1].decision if self._entries else None
 
     def memory(self) -> Memory:
@@ -202,7 +197,6 @@ class Controller:
             self._requested.outcome = "running"
 
     def refused(self, reason: str) -> None:
-        """Record that the coordinator refused the resize request or was unreachable."""
         self._failed("refused", reason)
 
     def ended(self, state: str, reason: str | None = None) -> None:

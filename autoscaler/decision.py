@@ -66,7 +66,6 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def changes(self) -> bool:
-        """Whether the decision changes the layer's size or grid."""
         return self.target != self.size or self.target_grid != self.grid
 
     @property
@@ -110,7 +109,6 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def grid(self) -> Grid | None:
-        """The matchers' new grid, or None if the matcher layer does not change."""
         return next((one.target_grid for one in self.layers if one.target_grid and one.changes), None)
 
 

@@ -34,7 +34,6 @@ class DecisionMetrics:
                     self._blocked[one.layer, stage.blocked] += 1
 
     def values(self) -> dict[str, Values]:
-        """Return all values, keyed by metric name and label values."""
         series: dict[str, Values] = {
             "kittiwake_decisions_total": dict(self._decisions),
             "kittiwake_decision_blocked_total": dict(self._blocked),

@@ -39,7 +39,6 @@ class Grid(msgspec.Struct, frozen=True):
 
     @property
     def size(self) -> int:
-        """The number of matcher processes."""
         return self.partitions * self.copies
 
     @property
@@ -94,11 +93,9 @@ class Bounds(NamedTuple):
                 yield partitions, counts
 
     def grids(self) -> Iterator[Grid]:
-        """Yield every allowed grid."""
         return (Grid(partitions, copies) for partitions, counts in self.shapes() for copies in counts)
 
     def allow_any(self) -> bool:
-        """Return whether any grid satisfies these bounds."""
         return any(self.shapes())
 
     def with_partitions(self, count: int) -> Bounds:

@@ -27,7 +27,6 @@ class Period(NamedTuple):
     """Minutes since midnight, up to 1440. A value below `start` is on the next day."""
 
     def holds(self, day: int, minute: int) -> bool:
-        """Return whether the period includes this weekday and minute of the day."""
         if self.start < self.end:
             return day in self.days and self.start <= minute < self.end
         return (day in self.days and minute >= self.start) or ((day - 1) % 7 in self.days and minute < self.end)

@@ -245,7 +245,6 @@ class LayerPolicy(Settings, frozen=True):
 
     @property
     def min_size(self) -> int:
-        """The smallest number of processes that the policy allows."""
         return self.min_replicas
 
 
@@ -267,7 +266,6 @@ class MatcherPolicy(LayerPolicy, frozen=True):
 
     @property
     def bounds(self) -> Bounds:
-        """The policy's limits on the matcher grid."""
         return Bounds(self.min_replicas, self.max_replicas, self.min_partitions, self.min_copies, self.max_copies)
 
 
@@ -280,7 +278,6 @@ class LayerPolicies(Settings, frozen=True):
     exit_point: LayerPolicy | None = None
 
     def of(self, layer: str) -> LayerPolicy | None:
-        """Return a layer's policy, or None if the layer is not scaled."""
         found: LayerPolicy | None = getattr(self, layer)
         return found
 
@@ -335,7 +332,6 @@ class CapacityPolicy(Settings, frozen=True):
 
     @property
     def known(self) -> Interest | None:
-        """The loaded workload summary, or None if the policy has none."""
         assert not isinstance(self.interest, str), "load_policy has read it"
         return self.interest
 

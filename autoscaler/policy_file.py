@@ -108,7 +108,6 @@ def policy_of(text: bytes, source: str = "the policy", folder: FilePath = FilePa
 
 
 def json_schema() -> dict[str, Any]:
-    """Return the JSON Schema of a policy file, for editors."""
     schema = msgspec.json.schema(ScalingPolicy)
     for definition in schema["$defs"].values():
         for name, value in definition.get("properties", {}).items():

@@ -114,7 +114,6 @@ class AccessPoint:
         )
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Handle one event and return the resulting instructions, in order."""
         if isinstance(event, Received):
             self._received(event.peer, event.message)
         elif isinstance(event, Drained):
@@ -127,7 +126,6 @@ class AccessPoint:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return the current counter and gauge values."""
         publications, changes = self._parked()
         return self.counters | {
             "changes_unanswered": len(self._unanswered),

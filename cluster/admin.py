@@ -19,7 +19,6 @@ from cluster.messages.ids import subscription_id
 from cluster.verdict import judged
 
 POLL_S = 0.05
-"""The polling interval while waiting for an operation."""
 
 Question = OperatorRequest | StatusRequest
 Ask = Callable[[Question], Awaitable[Answer | Status]]
@@ -36,7 +35,6 @@ class Admin:
     `groups_minimum`, `entries`, `bytes`, `duration_ms`, and `steps` (one per view change, each with its `phases_ms`).
 
     Args:
-        ask: Sends requests to the coordinator.
         begun: Called with each operation that `scale` starts.
     """
 
@@ -45,7 +43,6 @@ class Admin:
         self._begun = begun
 
     async def status(self) -> Document:
-        """Return the status of the cluster and of each slice."""
         answer = await self._ask(StatusRequest())
         assert isinstance(answer, Status), f"{type(answer).__name__} instead of a Status"
         document: Document = msgspec.json.decode(answer.document)

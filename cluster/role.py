@@ -71,9 +71,7 @@ class Machine(Protocol):
         """Handle one event and return the resulting instructions, in order."""
         ...
 
-    def gauges(self) -> dict[str, int]:
-        """Return the current counter and gauge values."""
-        ...
+    def gauges(self) -> dict[str, int]: ...
 
 
 def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
@@ -119,7 +117,6 @@ class Role:
         self._left = False
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Handle one event and return the resulting instructions, in order."""
         if isinstance(event, Received):
             # Fast path for data messages, which avoids the match statement below.
             if type(event.message) not in OF_MEMBERSHIP:
@@ -169,7 +166,6 @@ class Role:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return the state machine's counters and gauges, and the current view's epoch."""
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
 
     def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:

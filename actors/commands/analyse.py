@@ -217,7 +217,6 @@ def report(
 
 
 def make_report(source: Input, folder: Path, options: JobOptions, title: str | None, memory: str) -> Path:
-    """Write the HTML report into `folder` and return its path."""
     from cluster.spark.jobs import report as job
     from cluster.spark.jobs import running
 
@@ -292,7 +291,6 @@ def seal_input(source: Input) -> int | None:
 
 
 def _describe(source: Input, streams: dict[str, Progress]) -> str:
-    """Return a one-line progress report for the slowest of a job's streams."""
     from cluster.spark.jobs.running import behind
 
     slowest = min(streams.values(), key=lambda one: one.rows)
@@ -325,7 +323,6 @@ class _Line:
         self.last = text or self.last
 
     def say_first(self, page: Path) -> None:
-        """Print the path of the report once its first charts are written."""
         start = "\r\x1b[K" if self._terminal else ""
         click.echo(f"{start}{self._name}: the first charts are in {page}", err=True)
 

@@ -26,7 +26,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
     name = "duration"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Return the duration in seconds."""
         if isinstance(value, int):
             return value
         text = str(value).strip()

@@ -28,12 +28,10 @@ from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
 
 WATCH_S = 1.0
-"""Interval at which `up` polls the cluster's status."""
 SILENCE_S = 30.0
 """How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
 
 NAME_CHARACTERS = 63
-"""Maximum length of a cluster name."""
 CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 CONTAINER_VARIABLES = ("container", "KUBERNETES_SERVICE_HOST")
 """Environment variables that Podman, systemd and Kubernetes set in their containers."""
@@ -94,7 +92,6 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
 
 
 def _placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
-    """Return the configuration with the --port and --directory overrides applied."""
     if port is not None:
         config = replace(config, client_port=replace(config.client_port, port=port))
     if directory is not None:
@@ -111,7 +108,6 @@ def _report(line: str) -> None:
 
 
 def in_container() -> bool:
-    """Return whether this process appears to run in a container."""
     return any(name in os.environ for name in CONTAINER_VARIABLES) or any(map(os.path.exists, CONTAINER_FILES))
 
 
@@ -129,7 +125,6 @@ def access_warnings(config: Config) -> list[str]:
 
 
 def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
-    """Return commands to try next, and how to enable the matched output if it is disabled."""
     others = len(running()) > 1
     url = f" --url {endpoints[0]}" if others else ""
     url += " --user NAME" if config.users_file.exists() else ""
@@ -188,7 +183,6 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
 
 
 def _short(folder: Path) -> str:
-    """Return the path with the home directory abbreviated to `~`."""
     with contextlib.suppress(ValueError, RuntimeError):  # not under the home directory, or there is none
         return f"~/{folder.relative_to(Path.home())}"
     return str(folder)

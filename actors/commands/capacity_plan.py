@@ -84,7 +84,6 @@ def plan(
 
 
 def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> dict[str, Any]:
-    """Return the capacity plan and its assumptions as a JSON document."""
     from autoscaler.inputs.signals import LAYERS
     from autoscaler.model.capacity import COUNT_MAX
     from autoscaler.policy import Utilization
@@ -142,7 +141,6 @@ def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:
 
 
 def lines(document: dict[str, Any]) -> list[str]:
-    """Format the capacity plan as lines of text."""
     load = document["load"]
     found = [
         f"{load['publications_per_s']:,.0f} publications/s, {load['subscriptions']:,.0f} subscriptions, "

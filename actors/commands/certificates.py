@@ -29,7 +29,6 @@ class Certificates(NamedTuple):
     server: bytes
     key: bytes
     until: datetime
-    """When both certificates expire."""
 
 
 def new_certificates(hosts: Sequence[str]) -> Certificates:

@@ -77,7 +77,6 @@ class FilterCounts:
     """Number of readings that a cluster with default limits would accept."""
     matching: int = 0
     refused: Counter[str] = field(default_factory=Counter)
-    """Number of rejected readings, by reason."""
     seen: Seen = field(default_factory=Seen)
     """Attributes of the readings before the first match, used to explain why nothing matches."""
 

@@ -140,7 +140,6 @@ def _name_others(one: Running, options: list[str]) -> None:
 
 
 def _report(line: str) -> None:
-    """Print a line to stderr, at most once per command."""
     context = click.get_current_context(silent=True)
     reported = set() if context is None else context.find_root().meta.setdefault(__name__, set())
     if line not in reported:
@@ -171,7 +170,6 @@ def _serves(one: Running, url: str) -> bool:
 
 
 def _addresses_of(one: Running) -> list[tuple[str, int]]:
-    """Return the addresses at which this machine reaches the cluster's connection points."""
     return [_from_here(*address) for endpoint in one.run.endpoints for address in parse_url(endpoint)]
 
 
@@ -187,6 +185,5 @@ def _url_of(one: Running) -> str:
 
 
 def _configured_url(config: Config) -> str:
-    """Return the URL of the first connection point according to the configuration."""
     port = config.client_port
     return join_url([_from_here(port.host, port.port)], tls=port.tls is not None) if port.port else DEFAULT_URL

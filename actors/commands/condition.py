@@ -110,6 +110,5 @@ def remove(name: str, config_path: str | None) -> None:
 
 
 def _cell(value: object) -> str:
-    """Format a table cell: a dash for an empty value, and control characters escaped."""
     text = ", ".join(value) if isinstance(value, list) else "" if value is None else str(value)
     return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text) or "-"

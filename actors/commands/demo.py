@@ -98,7 +98,6 @@ def _open_in_browser(url: str) -> None:
 
 
 def write_report(folder: Path, data: str | None, operations: list[dict[str, Any]]) -> Path:
-    """Build the HTML report from the demo's matched output in `folder`, and return its path."""
     from actors.commands.analyse import make_report
     from actors.commands.analyse_options import named_operations
     from actors.demo.proof import OUTPUT

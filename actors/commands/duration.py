@@ -16,7 +16,6 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]
         self._least = least
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the duration in seconds, or fail with a usage error."""
         name = "the duration" if param is None else param.opts[-1]
         try:
             seconds = seconds_of(value, name) if isinstance(value, str | int | float) else float("nan")

@@ -20,7 +20,6 @@ EXTRA_OF = {
     **dict.fromkeys(("cronsim", "pyroaring"), "broker"),
     "aiohttp": "web",
 }
-"""The package extra to suggest for each optional module."""
 _SHOWN = 100  # characters of a filter shown around an error
 
 
@@ -95,7 +94,6 @@ def show_filter_error(text: str, error: FilterError) -> str:
 
 
 def _columns(character: str) -> int:
-    """Return the width of a character in terminal columns."""
     if unicodedata.combining(character):
         return 0
     return 2 if unicodedata.east_asian_width(character) in "WF" else 1

@@ -28,7 +28,6 @@ def grid_words(grid: Document) -> str:
 
 
 def has_copies(status: Document) -> bool:
-    """Return whether a status document's matchers have more than one copy."""
     grid = status.get("matcher_grid")
     return grid is not None and grid["copies"] > 1
 
@@ -65,7 +64,6 @@ def phases(operation: Document) -> dict[str, int]:
 
 
 def describe_operation(operation: Document) -> str:
-    """Format a scaling operation as one line."""
     parts = [
         f"operation {operation['number']} ({changes(operation['former'], operation['wanted'])}): {operation['state']}",
         f"{operation['groups_moved']} of at least {operation['groups_minimum']} key groups moved",
@@ -77,7 +75,6 @@ def describe_operation(operation: Document) -> str:
 
 
 def table(rows: list[tuple[str, ...]]) -> str:
-    """Format rows as a table with left-aligned columns."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]) - 1)]
     lines = []
     for row in rows:

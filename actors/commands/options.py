@@ -76,7 +76,6 @@ def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def acknowledge_option(command: Command) -> Command:
-    """Add the --ack option to a command."""
     return click.option(
         "--ack",
         type=click.Choice(["none", "matched", "stored"]),
@@ -87,7 +86,6 @@ def acknowledge_option(command: Command) -> Command:
 
 
 def config_option(command: Command) -> Command:
-    """Add the --config option to a command that starts a cluster."""
     return click.option(
         "--config",
         "config_path",
@@ -110,7 +108,6 @@ def cluster_option(command: Command) -> Command:
 
 
 def json_option(command: Command) -> Command:
-    """Add the --json option to a command."""
     return click.option("--json", "as_json", is_flag=True, help="Print the full result as JSON.")(command)
 
 

@@ -43,7 +43,6 @@ def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]
 
 
 def report_sealed(done: Adopted) -> None:
-    """Report on stderr how many rows of a stopped cluster were sealed, and which slots failed."""
     if done.rows:
         click.echo(f"kittiwake: sealed {plural(done.rows, 'row')} that a cluster has left", err=True)
     for slot, reason in done.failed.items():
@@ -51,7 +50,6 @@ def report_sealed(done: Adopted) -> None:
 
 
 def place_argument(command: Any) -> Any:
-    """Add the optional FOLDER|URI argument to a command."""
     return click.argument("place", required=False, metavar="[FOLDER|URI]")(command)
 
 

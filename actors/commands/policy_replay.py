@@ -121,7 +121,6 @@ def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[
 
 
 def lines(document: dict[str, Any]) -> list[str]:
-    """Format the replay results as lines of text."""
     recording, model = document["recording"], document["model"]
     minutes = (recording["last_s"] - recording["first_s"]) / 60
     head = f"{recording['path']}: {plural(recording['intervals'], 'interval')}, {minutes:,.0f} minutes"

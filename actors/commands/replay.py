@@ -164,12 +164,10 @@ class ReplayOutcome:
 
     @property
     def rejected(self) -> int:
-        """Number of readings rejected by the client or by the cluster."""
         return self.refused_by_cluster + sum(refusal.sequence is None for refusal in self.refused)
 
 
 def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float) -> None:
-    """Report the unusable input, the rejected readings and the publication rate on stderr."""
     show_troubles(report)
     for refusal in outcome.refused[:TROUBLES_KEPT]:
         click.echo(f"refused: {refusal}", err=True)
@@ -201,7 +199,6 @@ def scan_times(readings: Readings, attribute: str, dates: str | None) -> Times |
 
 
 def describe_pace(times: Times, speed: float) -> str:
-    """Describe the time attribute that paces the replay, and how long the replay will take."""
     text = f"pace: by {times.attribute}"
     text += "" if times.form == "seconds" else f" ({times.form})"
     text += "" if times.ascending else ", which runs backwards in places: sorted, the oldest first"

@@ -33,7 +33,6 @@ class SignalHandlers:
             self._loop.add_signal_handler(number, self._interrupt, number)
 
     def disarm(self) -> None:
-        """Remove the signal handlers."""
         for number in SIGNALS:
             self._loop.remove_signal_handler(number)
 

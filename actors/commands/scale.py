@@ -70,7 +70,6 @@ def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
 
 
 def change_options(command: Any) -> Any:
-    """Add the options that `scale` and `replace` share."""
     for option in (
         json_option,
         click.option("--no-wait", is_flag=True, help="Return without waiting for the operation to finish."),
@@ -196,7 +195,6 @@ def abort(config_path: str | None, as_json: bool) -> None:
 
 
 def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, Any]]) -> Any:
-    """Run `work` with the admin client of the selected cluster, and return its result."""
     config = chosen_config(config_path)
 
     async def asked() -> Any:

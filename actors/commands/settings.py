@@ -40,7 +40,6 @@ class Section(NamedTuple):
 
 
 def sections() -> list[Section]:
-    """Return all settings, grouped by section, in the order of their definition."""
     whole = Config()
     below = [key for key in Config.__struct_fields__ if isinstance(getattr(whole, key), Settings)]
     return [_section("", whole), *(_section(key, getattr(whole, key)) for key in below)]
@@ -74,7 +73,6 @@ def _section(key: str, settings: Settings) -> Section:
 
 
 def _ranges(kind: type[Settings]) -> Iterator[tuple[str, str]]:
-    """Yield the name and allowed range of each numeric setting that has an upper limit."""
     described = msgspec.inspect.type_info(kind)
     assert isinstance(described, msgspec.inspect.StructType)
     for field in described.fields:

@@ -20,7 +20,6 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 
 POLL_S = 0.05
-"""Interval between checks whether a process has exited."""
 LEFT_S = 10.0
 """How long the cluster's processes may outlive the `kittiwake up` process."""
 

@@ -179,7 +179,6 @@ async def _subscribe(
 
 
 def _has_reader() -> bool:
-    """Return whether stderr is a terminal."""
     return sys.stderr.isatty()
 
 
@@ -222,7 +221,6 @@ def _enveloped(notification: Notification, places: dict[int, int]) -> dict[str, 
 
 
 def _event(notification: Notification) -> dict[str, object]:
-    """Return the JSON object for an event emitted by a rule."""
     facts = {name: getattr(notification, name) for name in ("what", "per", "at", "since")}
     return {name: value for name, value in facts.items() if value is not None} | {"attributes": notification.attributes}
 

@@ -56,7 +56,6 @@ def table_options(command: Command) -> Command:
 
 
 def show_form(readings: Readings) -> None:
-    """Print the detected CSV format to stderr, unless it is the standard format."""
     read_as = getattr(readings, "read_as", "")
     if read_as:
         click.echo(f"read as: {read_as}", err=True)

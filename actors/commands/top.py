@@ -93,7 +93,6 @@ async def snapshot(admin: Admin) -> TopView:
 
 
 def document(view: TopView) -> dict[str, Any]:
-    """Convert a snapshot to a JSON document."""
     return {
         "at": view.at.astimezone().isoformat(timespec="milliseconds"),
         "status": view.status,

@@ -42,7 +42,6 @@ class TopView:
     decisions: Sequence[Document] = ()
     """Recent autoscaler decisions (`autoscaler.controller.Entry` as JSON), oldest first."""
     trouble: str = ""
-    """Why the snapshot is stale, or "" if it is current."""
 
 
 @dataclass(frozen=True)
@@ -51,11 +50,9 @@ class _Row:
 
     layer: str
     who: str
-    """The row's label."""
     state: str
     pid: str
     of: Document
-    """The row's metrics by name."""
     is_layer: bool = False
     partition: int | None = None
 
@@ -174,7 +171,6 @@ def rate(per_s: float | None) -> str:
 
 
 def _rows(view: TopView) -> list[list[_Row]]:
-    """Return one row per slice, grouped by layer."""
     groups: dict[str, list[_Row]] = {}
     for member in view.status.get("members", []):
         layer = member["layer"]

@@ -20,7 +20,6 @@ def show_troubles(report: ReadingsReport, *, err: bool = True) -> None:
 
 
 def describe_report(report: ReadingsReport) -> str:
-    """Format the report's counts as a sentence."""
     return (
         f"read {plural(report.values, 'value')} in {plural(report.rows, 'row')}, {report.valid:,} valid, "
         f"{report.published:,} taken; {plural(report.unused_rows, 'row')} could not be used"

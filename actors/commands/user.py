@@ -36,7 +36,6 @@ from cluster.users.secrets import (
 )
 
 PASSWORD_CHARACTERS = 8
-"""Minimum length of a user-chosen password."""
 FOREVER_S = 100 * 365 * 86_400
 
 password_option = click.option(
@@ -256,7 +255,6 @@ def _config(path: str | None) -> Config:
 
 
 def _user_in(document: UsersDocument, name: str) -> User:
-    """Return the named user, or raise CommandFailure with a suggestion."""
     if name not in document.users:
         near = difflib.get_close_matches(name, document.users, 1)
         hint = f" Did you mean {near[0]}?" if near else " `kittiwake user list` shows them."

@@ -150,7 +150,6 @@ def _answer(subscription: str, publication: Publication, config_path: str | None
 
 
 def describe(document: Document) -> str:
-    """Format the result of `kittiwake why` as text."""
     lines = []
     if document["matches"] is not None:
         lines.append(f"matches:  {'yes' if document['matches'] else 'no'}")

@@ -99,7 +99,6 @@ def _skip(readings: Iterator[Publication], count: int) -> None:
 
 
 async def _grow(admin: Admin, matchers: int, page: WebChild, show: Callable[[str], None]) -> None:
-    """Scale the matchers after a delay, and announce it in the terminal and on the web page."""
     await asyncio.sleep(GROWS_AFTER_S)
     try:
         await admin.scale(matchers=matchers)

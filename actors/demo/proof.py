@@ -105,7 +105,6 @@ class DemoOutcome:
     right: bool
     """Whether the deliveries matched the oracle's."""
     operations: list[dict[str, Any]]
-    """The scaling operations, as `kittiwake transitions` lists them."""
 
 
 async def demo(
@@ -325,7 +324,6 @@ async def play(
 
 
 def _show_report(report: ReadingsReport, show: Show) -> None:
-    """Show how many readings were used, and list the unusable ones."""
     show(describe_report(report))
     for trouble in report.troubles:
         show(f"  {trouble}")
@@ -411,7 +409,6 @@ def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
 def table(
     interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, comparisons: list[DeliveryComparison]
 ) -> list[str]:
-    """Return the lines of the result table, with one row per subscriber."""
     head = "SUBSCRIBER INTEREST PUBLISHED MATCHED DELIVERED MISSING SURPLUS DUPLICATE DISORDER"
     rows = [head.split()]
     for interest, one, comparison in zip(interests, tally.received, comparisons, strict=True):
@@ -436,7 +433,6 @@ def table(
 
 
 def summary(tally: DeliveryTally, bits: bytes, seconds: float) -> list[str]:
-    """Return the summary lines: throughput, totals and latency."""
     matched = len(bits) - bits.count(0)
     rate = tally.published / max(seconds, 1e-9)
     lines = [

@@ -58,7 +58,6 @@ class DeliveryTally:
 
     @property
     def published(self) -> int:
-        """Number of publications passed to the client."""
         return len(self._sent_at)
 
     @property
@@ -72,7 +71,6 @@ class DeliveryTally:
         return sum(one.delivered for one in self.received)
 
     def sent(self, attributes: Publication) -> None:
-        """Record the next publication and its send time."""
         if len(self._sent_at) % self._sample == 0:
             self._kept[len(self._sent_at)] = dict(attributes)
         self._sent_at.append(time.perf_counter())

@@ -15,7 +15,6 @@ from collections.abc import Callable
 
 BACKLOG = 1024
 REST_S = 1.0
-"""Maximum pause in accepting connections."""
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 SHORTAGE_S = 1.0
 """Delay before accepting again after running out of file descriptors or memory."""
@@ -81,7 +80,6 @@ class Acceptor:
         self._waiting = self._loop.call_at(self._rests_until, self._watch)
 
     def close(self) -> None:
-        """Close the listening sockets."""
         self.is_open = False
         self._unwatch()
         for listener in self._sockets:

@@ -64,7 +64,6 @@ class CertificateFiles:
             log.error("%s has expired: clients will not connect", self._files.certificate)
 
     def _read_stamps(self) -> Stamps:
-        """Return the modification time, size and inode of each file, or zeros for a missing file."""
         stamps = []
         for path in (self._files.certificate, self._files.key, self._files.client_ca):
             if path is not None:
@@ -118,7 +117,6 @@ def _why(error: Exception, expected: str) -> str:
 
 
 def certificates_in(text: str) -> list[bytes]:
-    """Return the certificates in a PEM text, DER-encoded."""
     begin, end = ssl.PEM_HEADER, ssl.PEM_FOOTER
     return [ssl.PEM_cert_to_DER_cert(begin + part.partition(end)[0] + end) for part in text.split(begin)[1:]]
 

@@ -73,33 +73,27 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         return str(names[0]) if names else ""
 
     def connection_made(self, transport: Any) -> None:
-        """Register the new connection with its owner."""
         self._transport = transport
         transport.set_write_buffer_limits(high=UNREAD_BYTES)
         self._owner.connected(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the shared read buffer."""
         del sizehint
         return self._owner.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Forward the received bytes, unless the connection is closing."""
         if self._linger is None:
             self._owner.received(self, bytes(self._owner.read_buffer[:nbytes]))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the closed connection to its owner."""
         if self._linger is not None:
             self._linger.cancel()
         self._owner.closed(self)
 
     def pause_writing(self) -> None:
-        """Report that the write buffer is full."""
         self._owner.full(self, True)
 
     def resume_writing(self) -> None:
-        """Report that the write buffer has drained."""
         self._owner.full(self, False)
 
     def write(self, data: list[bytes]) -> None:

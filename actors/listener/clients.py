@@ -32,7 +32,6 @@ class Clients:
     """Owns a connection point's listening ports and client sockets.
 
     Args:
-        dispatch: Passes an event to the state machine.
         address: The client port's address, or None for a role without clients.
         files: The TLS certificate, or None for plaintext.
     """
@@ -79,20 +78,17 @@ class Clients:
         return await acceptor.bind(host, 0, listen=True)
 
     def _acceptor(self, make: Callable[[], ClientSocket]) -> Acceptor:
-        """Create an acceptor, with TLS if a certificate is configured."""
         handshakes = self._handshakes
         acceptor = Acceptor(make if handshakes is None else lambda: TlsSocket(handshakes, make()))
         self._acceptors.append(acceptor)
         return acceptor
 
     def open(self) -> None:
-        """Start accepting clients on all ports."""
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.open()
 
     def rest(self, seconds: float) -> None:
-        """Pause accepting clients on all ports."""
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.rest(seconds)
@@ -107,7 +103,6 @@ class Clients:
             client.close()
 
     def gauges(self) -> dict[str, int]:
-        """Return the certificate expiry gauge, if TLS is enabled."""
         return {} if self._files is None else self._files.gauges()
 
     # Instructions from the state machine -------------------------------------------------------------------------
@@ -136,12 +131,10 @@ class Clients:
             client.close()
 
     def pause(self, connection: int) -> None:
-        """Stop reading a client's socket."""
         if connection in self.sockets:
             self.sockets[connection].pause()
 
     def resume(self, connection: int) -> None:
-        """Resume reading a client's socket."""
         if connection in self.sockets:
             self.sockets[connection].resume()
 
@@ -160,17 +153,14 @@ class Clients:
         self._dispatch(HandshakeFailed(address, reason))
 
     def received(self, client: ClientSocket, data: bytes) -> None:
-        """Timestamp the bytes read from a client and pass them on for batching."""
         # The NamedTuple constructor takes twice as long as tuple.__new__.
         self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000)))
 
     def full(self, client: ClientSocket, full: bool) -> None:
-        """Report that a client's write buffer became full, or has drained."""
         # This is called during a write, so defer the event until the current instructions are done.
         self._loop.call_soon(self._dispatch, ClientFull(client.number) if full else ClientFree(client.number))
 
     def closed(self, client: ClientSocket) -> None:
-        """Remove a closed socket and queue its ClientClosed event."""
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
         self._out.pop(client.number, None)

@@ -55,7 +55,6 @@ class Handshakes:
         self.files = files
         self._failed = failed
         self.read_buffer = memoryview(bytearray(READ_BYTES))
-        """Receive buffer for encrypted bytes, shared by all connections."""
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Handshaking, asyncio.TimerHandle] = {}
         """Connections with an unfinished handshake, oldest first, and the timeout for their next message."""
@@ -72,7 +71,6 @@ class Handshakes:
         self._refreshing = self._loop.call_later(REFRESH_S, self._refresh)
 
     def close(self) -> None:
-        """Stop the thread and abort the pending handshakes."""
         self._refreshing.cancel()
         for client in list(self._pending):
             client.abort_handshake("the port is closed")
@@ -100,7 +98,6 @@ class Handshakes:
             self._changed.notify()
 
     def done(self, client: Handshaking) -> None:
-        """Remove a finished handshake and cancel its timeout."""
         self._pending.pop(client).cancel()
 
     def lost(self, client: Handshaking, address: str, reason: str) -> None:

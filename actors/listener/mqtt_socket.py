@@ -22,7 +22,6 @@ class WebRules(NamedTuple):
     """Restrictions on WebSocket clients."""
 
     origins: Sequence[str]
-    """Allowed cross-origin pages, from `mqtt.origins`."""
     message_bytes: int
     """Maximum message size. A message is buffered until it is complete."""
 

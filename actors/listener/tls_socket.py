@@ -51,7 +51,6 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._handshakes.begin(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the shared buffer for encrypted bytes."""
         del sizehint
         return self._handshakes.read_buffer
 
@@ -72,26 +71,22 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._step()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Notify the client socket, or report a failed handshake if the connection never opened."""
         if self._is_open:
             self._client.connection_lost(exc)
         else:
             self._handshakes.lost(self, self._address, self._reason)
 
     def pause_writing(self) -> None:
-        """Notify the client socket that the write buffer is full."""
         if self._is_open:
             self._client.pause_writing()
 
     def resume_writing(self) -> None:
-        """Notify the client socket that the write buffer has drained."""
         if self._is_open:
             self._client.resume_writing()
 
     # The handshake -------------------------------------------------------------------------------------------------
 
     def abort_handshake(self, reason: str) -> None:
-        """Abort the connection before its handshake is complete."""
         self._reason = reason
         self._tcp.abort()
 
@@ -158,7 +153,6 @@ class TlsSocket(asyncio.BufferedProtocol):
     # Decrypting and encrypting -------------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Decrypt and forward the buffered bytes, unless reading is paused."""
         assert self._tls is not None, "read before the handshake"
         more = True
         while more and not self._is_paused and not self.is_closing():
@@ -190,7 +184,6 @@ class TlsSocket(asyncio.BufferedProtocol):
     # The transport interface for the client socket -----------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Encrypt the data and write it to the TCP transport."""
         assert self._tls is not None, "written before the handshake"
         rest = memoryview(data)
         try:
@@ -202,7 +195,6 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._send()
 
     def pause_reading(self) -> None:
-        """Stop reading and decrypting."""
         self._is_paused = True
         self._tcp.pause_reading()
 
@@ -213,11 +205,9 @@ class TlsSocket(asyncio.BufferedProtocol):
         asyncio.get_running_loop().call_soon(self._read)
 
     def set_write_buffer_limits(self, high: int) -> None:
-        """Set the write buffer size at which `pause_writing` is called."""
         self._tcp.set_write_buffer_limits(high=high)
 
     def get_write_buffer_size(self) -> int:
-        """Return the number of bytes in the write buffer."""
         return self._tcp.get_write_buffer_size()
 
     def get_extra_info(self, name: str) -> Any:
@@ -229,7 +219,6 @@ class TlsSocket(asyncio.BufferedProtocol):
         return False
 
     def is_closing(self) -> bool:
-        """Return whether the connection is closing or closed."""
         return self._tcp.is_closing()
 
     def close(self) -> None:
@@ -241,5 +230,4 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._tcp.close()
 
     def abort(self) -> None:
-        """Close the connection immediately, discarding buffered data."""
         self._tcp.abort()

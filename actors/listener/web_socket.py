@@ -35,7 +35,6 @@ class WebSocket:
         self._is_local = is_local
         self._frames = ServerProtocol(subprotocols=[Subprotocol("mqtt")], max_size=FIRST_BYTES, logger=log)
         self.is_over = False
-        """Whether the WebSocket has closed."""
 
     def received(self, data: bytes) -> bytes:
         """Process bytes from the socket, and return the MQTT bytes that they carry."""
@@ -58,13 +57,11 @@ class WebSocket:
             self._frames.send_binary(data)
 
     def close(self) -> None:
-        """Queue a close frame."""
         if self._frames.state is State.OPEN:
             self._frames.send_close(CloseCode.NORMAL_CLOSURE)
         self.is_over = True
 
     def to_send(self) -> bytes:
-        """Return the queued bytes to write to the socket."""
         writes = self._frames.data_to_send()
         self.is_over = self.is_over or b"" in writes  # an empty chunk signals end of stream
         return b"".join(writes)

@@ -33,7 +33,6 @@ def targets_document(cluster: str, endpoints: Mapping[Peer, str]) -> bytes:
 
 
 def instance_of(peer: Peer) -> str:
-    """Return a process's `instance` label, such as `matcher-0` or `coordinator`."""
     return peer.layer if peer == COORDINATOR_PEER else f"{peer.layer}-{peer.slot}"
 
 

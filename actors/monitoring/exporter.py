@@ -36,7 +36,6 @@ from cluster.metrics import Kind
 from cluster.metrics.series import Series
 
 TOKEN_BYTES = 16
-"""Minimum length of the bearer token."""
 ANSWER_S = 5.0
 """Timeout for reading the values on the event loop, and for receiving a scraper's request."""
 POLL_S = 0.1
@@ -190,7 +189,6 @@ class _Families(Collector):
         return []
 
     def collect(self) -> Iterator[Family]:
-        """Yield one family per metric."""
         family: Family | None = None
         present = None
         for series in self._taken():

@@ -70,7 +70,6 @@ class Authenticator:
         self._emit(Authenticated(connection, answer))
 
     def close(self) -> None:
-        """Cancel the pending checks."""
         self._hashing.shutdown(wait=False, cancel_futures=True)
         for task in self._requests:
             task.cancel()

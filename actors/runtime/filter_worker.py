@@ -36,11 +36,9 @@ class FilterWorker:
         self._process: subprocess.Popen[bytes] | None = None
 
     def parse(self, user: str, task: Any) -> None:
-        """Queue a parsing task."""
         self._thread.submit(lambda: self._emit(FilterParsed(user, self._result(task))))
 
     def close(self) -> None:
-        """Cancel the queued tasks and stop the subprocess."""
         self._thread.shutdown(cancel_futures=True)
         self._end_process()
 

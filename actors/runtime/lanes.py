@@ -41,9 +41,7 @@ log = logging.getLogger("kittiwake")
 class Dispatch(Protocol):
     """A callback that passes an event to the state machine."""
 
-    def __call__(self, event: Event, decoding_ns: int = 0) -> None:
-        """Dispatch an event, whose decoding took `decoding_ns`."""
-        ...
+    def __call__(self, event: Event, decoding_ns: int = 0) -> None: ...
 
 
 class PeerLink:
@@ -63,7 +61,6 @@ class Lanes:
     """All lanes of one process.
 
     Args:
-        dispatch: Passes an event to the state machine.
         runs: Returns whether the shell is still running.
         turn_ns: Time budget for messages per event loop iteration, or None for no limit.
     """
@@ -111,7 +108,6 @@ class Lanes:
         return task
 
     def tick(self, now_ms: int) -> None:
-        """Advance the timers of every lane."""
         for peer, link in self.links.items():
             link.lane.tick(now_ms)
             self._dirty[peer] = link
@@ -141,7 +137,6 @@ class Lanes:
         self._loop.call_soon(self.see_flushed)
 
     def see_flushed(self) -> None:
-        """Dispatch Flushed if it was requested and nothing is unacknowledged."""
         if self._flushing and not any(link.lane.held_bytes for link in self.links.values()):
             self._flushing = False
             self._dispatch(Flushed())

@@ -21,7 +21,6 @@ COUNTED: Final = 8
 
 
 def available_cores() -> int:
-    """Return how many cores this process may run on."""
     mine = _mine()
     return (os.cpu_count() or 1) if mine is None else len(mine)
 
@@ -55,7 +54,6 @@ def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
 
 
 def resident_bytes() -> int:
-    """Return the resident memory of this process in bytes."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * resource.getpagesize()

@@ -36,9 +36,7 @@ class SessionWriter(Protocol):
         """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""
         ...
 
-    def close(self) -> None:
-        """Write the queued batches and close the file."""
-        ...
+    def close(self) -> None: ...
 
 
 class LoginChecker(Protocol):
@@ -48,17 +46,13 @@ class LoginChecker(Protocol):
         """Start a check, and dispatch Authenticated when it finishes."""
         ...
 
-    def close(self) -> None:
-        """Cancel the pending checks."""
-        ...
+    def close(self) -> None: ...
 
 
 class Closing(Protocol):
     """A resource that is closed when the shell stops."""
 
-    def close(self) -> None:
-        """Release the resource."""
-        ...
+    def close(self) -> None: ...
 
 
 class OutputSink(Protocol):
@@ -72,6 +66,4 @@ class OutputSink(Protocol):
         """Execute the buffered instructions. Called before any message that depends on them is sent."""
         ...
 
-    def close(self) -> None:
-        """Seal the remaining rows and close the files."""
-        ...
+    def close(self) -> None: ...

@@ -87,9 +87,7 @@ log = logging.getLogger("kittiwake")
 class Handler(Protocol):
     """A state machine, or a wrapper around one."""
 
-    def handle(self, event: Event) -> list[Instruction]:
-        """Process one event and return the resulting instructions."""
-        ...
+    def handle(self, event: Event) -> list[Instruction]: ...
 
 
 def _needs_no_disk(instruction: Instruction) -> bool:
@@ -102,13 +100,11 @@ class Shell:
     """Drives one state machine and owns its lanes, client sockets and timer.
 
     Args:
-        own: The identity of this process.
         handler: The state machine. It may be set later, once the ports are known; earlier events are dropped.
         failed: Called with the exception if the state machine raises.
         certificate_files: The client port's TLS certificate, or None for plaintext.
         supervisor: For the coordinator only.
         session_writer: For connection points only. It reports progress through `stored`.
-        measures: Collects the processing times, if given.
         turn_ns: Time budget for lane messages per turn. The coordinator passes None, because it must process all
             heartbeats before a Tick makes it check for timeouts.
     """

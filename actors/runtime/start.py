@@ -54,9 +54,7 @@ from cluster.output.errors import OutputError
 from cluster.role import Role, make_machine
 
 MQTT_PORT = 1883
-"""The default MQTT port."""
 SLOTS = 2047
-"""Maximum number of connection points."""
 
 
 class Clocked:

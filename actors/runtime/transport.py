@@ -95,7 +95,6 @@ def proof(secret: bytes, side: str, caller: Identity, listener: Identity, nonces
 
 
 def framed(body: bytes) -> bytes:
-    """Prefix a frame body with its length."""
     return len(body).to_bytes(4, "little") + body
 
 
@@ -139,7 +138,6 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._reason = "closed by the peer"
 
     def connection_made(self, transport: Any) -> None:
-        """Start the handshake timeout and, on the dialling end, send the Call."""
         self._transport = transport
         self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort, "no handshake in time")
         if self._target is not None:
@@ -158,14 +156,12 @@ class LaneProtocol(Pausable, asyncio.Protocol):
             self.abort(str(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the closed connection to the `down` callback."""
         if self._deadline is not None:
             self._deadline.cancel()
         self._open = False
         self._down(self, self._reason if exc is None else str(exc))
 
     def abort(self, reason: str) -> None:
-        """Close the connection immediately, discarding buffered data."""
         self._reason = reason
         self._open = False
         if self._transport is not None:

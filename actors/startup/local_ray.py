@@ -46,7 +46,6 @@ SETTINGS = {
 NODE_S = 30.0
 """Timeout for the Ray node to register with the control service."""
 RAYLET = "raylet"
-"""The name of a Ray node's main process."""
 
 log = logging.getLogger("kittiwake")
 
@@ -134,7 +133,6 @@ class LocalRay:
         return [one.process.pid for started in kinds for one in started]
 
     def _ended(self) -> str | None:
-        """Return a description of the raylet's exit, or None while it is running."""
         for node in self._nodes:
             for raylet in getattr(node, "all_processes", {}).get(RAYLET, []):
                 code = raylet.process.poll()
@@ -143,7 +141,6 @@ class LocalRay:
         return None
 
     def _end_processes(self) -> None:
-        """Kill the Ray processes after a failed start."""
         with contextlib.suppress(Exception):
             self._ray.shutdown()
         for pid in self._pids():

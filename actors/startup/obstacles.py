@@ -102,7 +102,6 @@ def _check_payloads(config: Config) -> None:
 
 
 def _check_ports(config: Config) -> None:
-    """Raise ConfigError if the client, MQTT and metrics ports overlap."""
     _check_mqtt_port(config)
     clients, metrics = config.client_port, config.metrics
     slot = metrics.port - clients.port
@@ -122,7 +121,6 @@ def _check_ports(config: Config) -> None:
 
 
 def _check_mqtt_port(config: Config) -> None:
-    """Raise ConfigError if the MQTT ports overlap the client ports or the metrics port."""
     port, clients, metrics = _mqtt_port(config), config.client_port, config.metrics
     count = config.layers.connection_points
     if port and clients.port and abs(port - clients.port) < count:

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 _LISTEN = "0A"
-"""The state of a listening socket in /proc/net/tcp."""
 
 
 class Listener(NamedTuple):
@@ -23,7 +22,6 @@ class Listener(NamedTuple):
 
 
 def all_pids() -> list[int]:
-    """Return the pids of all processes on this machine."""
     return [int(folder.name) for folder in Path("/proc").glob("[0-9]*")]
 
 

@@ -34,7 +34,6 @@ class StepProgress:
             self._timer.start()
 
     def done(self) -> None:
-        """Finish the current step, if any."""
         self.what = ""
         if self._timer is not None:
             self._timer.cancel()

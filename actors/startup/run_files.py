@@ -56,7 +56,6 @@ class Running(NamedTuple):
 
 
 def run_path(config: Config) -> Path:
-    """Return the path of a cluster's run file."""
     return config.directory / RUN_FILE
 
 
@@ -85,7 +84,6 @@ def write_run_file(config: Config, run: RunFile) -> None:
 
 
 def mark_ending(config: Config) -> None:
-    """Mark the cluster as stopping in its run file, if this process wrote that file."""
     with contextlib.suppress(KittiwakeError, OSError):
         run = read_run_file(config)
         if run.pid == os.getpid():
@@ -118,7 +116,6 @@ def read_run_file(config: Config) -> RunFile:
 
 
 def running() -> list[Running]:
-    """Return this user's running clusters on this machine, sorted by name."""
     paths = {run_path(load_config(None)).absolute()}  # older versions create no link
     with contextlib.suppress(OSError):
         for link in links().iterdir():

@@ -12,7 +12,6 @@ from pathlib import Path
 from cluster.errors import KittiwakeError, newer_format
 
 HEADER_BYTES = 100
-"""Size of an SQLite file's header."""
 NETWORK = {"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre"}
 """Network file systems, whose locks are held by the server."""
 
@@ -63,7 +62,6 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
 
 
 def _explained(path: Path, error: sqlite3.Error) -> str:
-    """Return the error message, with the likely lock holder if the file is locked."""
     text = str(error)
     return f"{text}: another process has it open{lock_left_at(path)}" if "locked" in text else text
 

@@ -49,7 +49,6 @@ from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import read_marks
 
 STEP_S = 0.2
-"""Interval at which the sealing thread checks for work."""
 TIDY_S = 5.0
 """Interval between compaction and retention passes while nothing is being sealed."""
 FULL_S = 1.0
@@ -76,7 +75,6 @@ def output_places(config: Config) -> tuple[Disk, LocalDisk]:
 
 
 def tidy_settings(config: Config) -> TidySettings:
-    """Return the compaction and retention settings from the configuration."""
     output = config.output
     return TidySettings(
         output.compact_below_bytes,

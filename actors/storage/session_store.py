@@ -92,7 +92,6 @@ log = logging.getLogger("kittiwake")
 
 
 def sessions_path(directory: Path, slot: int) -> Path:
-    """Return the path of a slot's database of durable sessions and valid publications."""
     return directory / f"sessions-{slot}.db"
 
 
@@ -294,7 +293,6 @@ class SessionStore:
                 pass  # already written by `write`
 
     def close(self) -> None:
-        """Close the database and release its lock."""
         self._database.close()
 
 

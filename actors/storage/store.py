@@ -35,7 +35,6 @@ CREATE TABLE IF NOT EXISTS lives (number INTEGER PRIMARY KEY, port INTEGER NOT N
 
 
 def store_path(directory: Path) -> Path:
-    """Return the path of the coordinator's database in a data directory."""
     return directory / "coordinator.db"
 
 
@@ -116,5 +115,4 @@ class CoordinatorStore:
         return None if row is None else str(row[0])
 
     def close(self) -> None:
-        """Close the database and release its lock."""
         self._database.close()

@@ -30,10 +30,8 @@ from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
 
 LOCK_S = 20.0
-"""Timeout for acquiring the lock on the users file."""
 POLL_S = 1.0
 AGAIN_S = 0.1
-"""Interval between attempts to reach a starting coordinator."""
 
 Stamp = tuple[int, int, int] | None
 
@@ -222,7 +220,6 @@ async def locked(path: Path) -> AsyncIterator[None]:
 
 
 def write_users(path: Path, text: str) -> None:
-    """Write the file atomically, readable only by its owner."""
     path = path.resolve()
     aside = path.with_name(f".{path.name}.new")
     aside.unlink(missing_ok=True)

@@ -154,7 +154,6 @@ class ActiveCoordinator:
         return self._supervisor
 
     def _make_autoscaling(self) -> Autoscaling | None:
-        """Create the autoscaler, or return None without importing it if there is no policy."""
         if self._policy is None:
             return None
         from actors.supervision.autoscaling import Autoscaling
@@ -172,7 +171,6 @@ class ActiveCoordinator:
         await standby.run()
 
     def _stands_by(self, pid: int | None) -> None:
-        """Record the standby's pid in the status document, or remove it if `pid` is None."""
         known = dict(self._machine.process or {})
         known.pop("standby_pid", None)
         self._machine.process = known if pid is None else {**known, "standby_pid": pid}
@@ -200,7 +198,6 @@ class ActiveCoordinator:
 
     @property
     def failures(self) -> list[str]:
-        """Messages about the slices that failed to start or died."""
         return self._supervisor.failures
 
     async def end(self) -> None:

@@ -53,10 +53,8 @@ class Autoscaling:
     """Runs an autoscaler with the given policy against the coordinator's state machine.
 
     Args:
-        directory: The cluster's data directory.
         placeable: Returns how many more slices fit, or None for no limit. Called in a thread, so it may block.
         cores: Returns each node's core count by address, or None if unknown. Also called in a thread.
-        record: Whether to record the signals.
     """
 
     def __init__(
@@ -99,7 +97,6 @@ class Autoscaling:
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def close(self) -> None:
-        """Stop the autoscaler and flush the recorded signals to disk."""
         for task in (self._task, self._asking):
             if task is not None:
                 task.cancel()
@@ -109,7 +106,6 @@ class Autoscaling:
             self._files.shutdown(wait=True)
 
     def series(self) -> Iterator[Series]:
-        """Return the autoscaler's Prometheus metrics."""
         return autoscaler_series(self._decision_metrics.values())
 
     # The loop ----------------------------------------------------------------------------------------------------
@@ -184,7 +180,6 @@ class Autoscaling:
             log.warning(STOP_SWAP_STOPS)
 
     def _follow(self) -> None:
-        """Notify the controller if the scaling operation that it requested has finished."""
         if self._operation is None:
             return
         operation = self._machine.operation(self._operation)

@@ -177,7 +177,6 @@ class CoordinatorActor:
         return self._active.status()
 
     async def failures(self) -> list[str]:
-        """Return messages about the slices that failed to start or died."""
         assert self._active is not None, "it is not the coordinator"
         return self._active.failures
 

@@ -101,14 +101,12 @@ def leave(error: BaseException) -> None:
 
 
 def node_address() -> str:
-    """Return this node's IP address."""
     util: Any = ray.util  # its functions are untyped
     address: str = util.get_node_ip_address()
     return address
 
 
 def node_id() -> str:
-    """Return Ray's id of this node."""
     identity: str = ray.get_runtime_context().get_node_id()
     return identity
 

@@ -94,7 +94,6 @@ class RoleActor:
         await self._load()
 
     async def _load(self) -> None:
-        """Load the modules of this slice's layer, or of all layers while it is a spare."""
         await self.begin()
         for layer, load in self._loaders:
             if self._layer in (None, layer):
@@ -105,7 +104,6 @@ class RoleActor:
             prepare_process()
 
     async def used_s(self) -> float:
-        """Return the CPU time that this process has used, in seconds."""
         return time.process_time()
 
     async def last(self) -> None:

@@ -22,7 +22,6 @@ REFILL_S = 0.5
 CALM_S = 30.0
 """Maximum delay before refilling the pool, even if the recovery or scaling operation is still running."""
 RETRY_S = 30.0
-"""Delay before retrying after a spare fails to start."""
 AT_ONCE = 2
 """Maximum number of spares starting at once. Each needs about one second of CPU time."""
 PREFIX = "spare-"
@@ -98,7 +97,6 @@ class Spares:
         return name, self._spares.pop(name).actor
 
     async def close(self) -> None:
-        """Kill all spares and stop refilling the pool."""
         self._closed = True
         for timer in self._timers:
             timer.cancel()

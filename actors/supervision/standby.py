@@ -24,7 +24,6 @@ log = logging.getLogger("kittiwake")
 
 
 def other_name(name: str) -> str:
-    """Return the name of the other coordinator actor."""
     return NAMES[1 - NAMES.index(name)]
 
 
@@ -33,8 +32,6 @@ class Standby:
 
     Args:
         find: Returns the actor with the given name, or raises ValueError.
-        make: Creates an actor with the given name.
-        kill: Kills an actor permanently.
         on_change: Called with the standby's pid when it is ready, and with None when it is gone.
     """
 

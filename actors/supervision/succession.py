@@ -117,7 +117,6 @@ class Succession:
         return True
 
     def release(self) -> None:
-        """Release the lock, if it is held."""
         if self._file is not None:
             os.close(self._file)
             self._file = None

@@ -34,7 +34,6 @@ deaths = logging.getLogger("kittiwake.deaths")
 
 
 def actor_name(peer: Peer, incarnation: int) -> str:
-    """Return the name of a slice's Ray actor."""
     return f"{peer.layer}-{peer.slot}-{incarnation}"
 
 

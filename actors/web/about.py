@@ -39,7 +39,6 @@ class About:
         """For each averaging period in hours, the minimum number of hours that must have data."""
         shipped = settings.outline is None or settings.outline in SHIPPED_OUTLINES
         self.outline = None if shipped else _read_outline(Path(str(settings.outline)))
-        """The content of the user's GeoJSON outline, or None."""
         self._check_names()
 
     def document(self) -> bytes:

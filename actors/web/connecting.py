@@ -27,13 +27,11 @@ _known_certificates: dict[str, list[bytes]] = {}
 
 
 def secret_file(config: Config) -> Path:
-    """Return the path of the file that holds the secret of `web.user`."""
     given = config.web.password_file
     return config.directory / SECRET_FILE if given is None else Path(given)
 
 
 def login_hint(config: Config) -> str:
-    """Return the command that creates the web page's user and its secret file."""
     return f"kittiwake user add {config.web.user} --role subscriber > {secret_file(config)}"
 
 

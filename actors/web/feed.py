@@ -59,7 +59,6 @@ class Feed:
 
     @property
     def state(self) -> ClusterState:
-        """The state of the connection to the cluster."""
         return "unreachable" if self._client is not None and not self._client.connected else self._state
 
     def follow_pictures(self) -> None:

@@ -26,7 +26,6 @@ def check_page(config: Config) -> None:
 
 
 def check_files(config: Config) -> None:
-    """Raise ConfigError if a file referenced in the `web` section is unusable."""
     About(config.web)
     if config.web.tls is not None:
         read_certificate(config.web.tls, "web.tls")

@@ -21,7 +21,6 @@ from cluster.config import TlsFiles
 
 BODY_BYTES = 64 << 10
 IDLE_S = 30.0
-"""Keep-alive timeout for idle connections."""
 
 
 def make_app(site: Site) -> web.Application:

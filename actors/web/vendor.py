@@ -41,7 +41,6 @@ def vendor(library: str, version: str) -> None:
 
 
 def main() -> None:
-    """Vendor the libraries named on the command line."""
     for wanted in sys.argv[1:] or [""]:
         library, _, version = wanted.partition("@")
         if library not in FILES or not version:

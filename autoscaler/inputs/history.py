@@ -58,7 +58,6 @@ class History:
         return len(self._all)
 
     def add(self, now_s: float, signals: Signals) -> None:
-        """Append one interval's signals, and drop expired intervals."""
         slices: dict[str, dict[int, SliceSignals]] = {}
         for one in signals.slices:
             slices.setdefault(one.layer, {})[one.slot] = one

@@ -109,12 +109,10 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     """Every slice of the view, sorted by layer and slot. A slice that did not report has only None values."""
 
     def of(self, layer: str) -> tuple[SliceSignals, ...]:
-        """Return the slices of a layer, ascending by slot."""
         return tuple(one for one in self.slices if one.layer == layer)
 
     @property
     def partitions(self) -> list[list[SliceSignals]]:
-        """The matchers' signals, grouped by partition."""
         matchers = self.of(MATCHER)
         found: dict[int, list[SliceSignals]] = {}
         for one in matchers:

@@ -200,7 +200,6 @@ class CapacityModel:
                 self._skews[layer] += max(SKEW_SHARE, 1 / self._skewed[layer]) * (ratio - self._skews[layer])
 
     def coefficients(self) -> Coefficients:
-        """Return the fitted cost coefficients of each layer, in seconds."""
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
 
     def skew(self, layer: str, count: int) -> float:
@@ -338,7 +337,6 @@ class CapacityModel:
     # Confidence
 
     def seen(self, layer: str) -> int:
-        """Return the number of observations of a layer."""
         return self._fits[layer].seen
 
     def deviation(self, layer: str, sizes: Sizes, load: Load) -> float:

@@ -145,7 +145,6 @@ class FittedCapacity:
         return words
 
     def confidence(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> Confidence:
-        """Return the observation count and the relative error of the layer's predictions."""
         return self.model.confidence(layer, sizes, self.load(rate, subscriptions))
 
     def results(self) -> list[SizeResult]:

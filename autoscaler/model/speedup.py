@@ -122,7 +122,6 @@ class Speedups:
 
 
 def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeResult:
-    """Return the capacity and speed-up that the model predicts for a cluster size."""
     capacity, _ = model.whole(sizes, load)
     base, _ = model.whole({**sizes, MATCHER: 1}, load)
     count = sizes[MATCHER]

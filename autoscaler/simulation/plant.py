@@ -86,7 +86,6 @@ class Resizing:
 
     @property
     def running(self) -> bool:
-        """Whether a resize is in progress."""
         return bool(self.targets)
 
     def begin(self, now_s: float, targets: Mapping[str, int], seconds: float) -> bool:

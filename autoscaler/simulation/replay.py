@@ -184,7 +184,6 @@ def replay(
 
     Args:
         yardstick: The policy whose objectives and prices are used for scoring.
-        advance: A progress callback, called after each interval.
     """
     forecast: Forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
     controller = Controller(Decider(policy, FittedCapacity(policy.capacity.known), forecast))
@@ -386,7 +385,6 @@ def _together(slices: Iterable[SliceSignals], ratio: float) -> Spread | None:
 
 
 def _bytes(slices: Iterable[SliceSignals]) -> float:
-    """Return the average size of a queued message, or 0 if there was no backlog."""
     messages = sum(one.backlog_messages or 0 for one in slices)
     return sum(one.backlog_bytes or 0 for one in slices) / messages if messages else 0.0
 

@@ -95,7 +95,6 @@ class Scorecard:
 
     @property
     def cost(self) -> float:
-        """The total cost of all replica hours, in the policy's currency."""
         prices = self.policy.cost.replica_hour
         return sum(hours * float(getattr(prices, layer)) for layer, hours in self.replica_hours.items())
 

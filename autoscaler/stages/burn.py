@@ -46,7 +46,6 @@ class Window:
         self._sum = [0] * BUCKETS
 
     def add(self, now_s: float, counts: Histogram | None) -> None:
-        """Add one interval's histogram, if there is one, and drop expired histograms."""
         while self._rows and self._rows[0][0] <= now_s - self._window_s + 1e-9:
             for place, count in enumerate(self._rows.popleft()[1]):
                 self._sum[place] -= count
@@ -93,7 +92,6 @@ class Watch:
             short.clear()
 
     def level(self) -> Level:
-        """Return the objective's current burn rates and alert state."""
         burning = next((word for word, parts in self._windows.items() if self._alarms(*parts)), None)
         fast, slow = (self._rate(parts[1]) for parts in self._windows.values())
         value = quantile(self._own.counts, self.objective.quantile)

@@ -116,7 +116,6 @@ def affordable(
 
     Args:
         placeable: How many more slices can be placed, or None for no limit.
-        grids: The allowed matcher grids.
 
     Returns:
         The reduced targets, and a reason code and explanation for each layer that was limited.

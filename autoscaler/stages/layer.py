@@ -239,7 +239,6 @@ class LayerMachine:
             trace.step("together", float(least), f"not before the others: {reason}")
 
     def _needed(self, kinds: tuple[type, ...], scene: Scene, against: GrowthLimit | None) -> tuple[float, str]:
-        """Return the largest size proposed by triggers of these types, and the reason."""
         found = []
         for trigger in self._policy.triggers:
             if isinstance(trigger, kinds):

@@ -124,7 +124,6 @@ class Reshaping:
         self._busy = min([BUSY, *edges])
 
     def changed(self) -> None:
-        """Restart the delay after a grid change."""
         self._delay.reset()
 
     def decide(

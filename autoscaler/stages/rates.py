@@ -176,7 +176,6 @@ class Delay:
         return (size, left) if left > 1e-9 else (wanted, 0.0)
 
     def reset(self) -> None:
-        """Restart the delay after a size change."""
         self._direction = 0
 
 
@@ -192,7 +191,6 @@ class Rates:
         self._changes: deque[tuple[float, int]] = deque()
 
     def changed(self, now_s: float, by: int) -> None:
-        """Record a size change of `by` slices."""
         self._changes.append((now_s, by))
         while self._changes and self._changes[0][0] <= now_s - self._keep_s:
             self._changes.popleft()

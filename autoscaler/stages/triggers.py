@@ -61,7 +61,6 @@ class Scene:
     """The allowed matcher grids, smallest first."""
 
     def ladder(self, layer: str) -> Ladder:
-        """Return the allowed sizes of a layer."""
         return Ladder(self.sizes[layer], self.grids if layer == MATCHER else ())
 
     def resized(self, layer: str, size: int) -> dict[str, int]:
@@ -150,7 +149,6 @@ class Scene:
 
 
 def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> Proposal:
-    """Return the size that the trigger proposes."""
     if layer == MATCHER and (partitions := partitions_wanted(trigger, scene)) is not None:
         return _in_processes(partitions, grid_of(scene.sizes))
     proposal = _propose(trigger, layer, policy, scene)
@@ -327,7 +325,6 @@ def band(trigger: Utilization, policy: LayerPolicy) -> tuple[float, float]:
 
 
 def _others(scene: Scene) -> str:
-    """Describe the planned size changes, for an explanation."""
     planned = scene.planned
     changed = [f"{planned[layer]} {layer}s" for layer in LAYERS if planned[layer] != scene.sizes[layer]]
     return ", ".join(changed) or f"{partitions_of(planned)} partitions"

@@ -54,7 +54,6 @@ def whole_url(url: str) -> str:
 
 
 def has_tls(url: str) -> bool:
-    """Return whether the URL has the TLS scheme."""
     return url.startswith(TLS_SCHEME)
 
 
@@ -95,13 +94,11 @@ def parse_url(url: str) -> list[tuple[str, int]]:
 
 
 def join_url(addresses: Iterable[tuple[str, int]], *, tls: bool = False) -> str:
-    """Build a URL from (host, port) pairs, omitting duplicates."""
     parts = (join_address(host, port) for host, port in addresses)
     return (TLS_SCHEME if tls else SCHEME) + ",".join(dict.fromkeys(parts))
 
 
 def join_address(host: str, port: int) -> str:
-    """Return host:port, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -189,7 +186,6 @@ def trouble_of(error: Exception) -> str:
 
 
 def tcp_connector(host: str, port: int) -> Connector:
-    """Return a connector that opens TCP connections to this address."""
     return TcpConnector(host, port)
 
 

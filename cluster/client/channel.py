@@ -31,11 +31,9 @@ class Channel:
 
     @property
     def is_open(self) -> bool:
-        """Whether the client accepts new calls."""
         return self.failure is None and not self.closing
 
     def check_open(self) -> None:
-        """Raise ConnectionLostError if the client is closing or has ended."""
         if self.failure is not None or self.closing:
             raise self.closed_error()
 
@@ -81,12 +79,10 @@ class Channel:
             self._drained.set()
 
     def flush_soon(self) -> None:
-        """Schedule a flush for the next iteration of the event loop."""
         if self._flush_handle is None and self.failure is None:
             self._flush_handle = asyncio.get_running_loop().call_soon(self.flush)
 
     def flush_publications(self) -> None:
-        """Flush now if a full frame of publications is pending, otherwise soon."""
         if self.protocol.publishing.waiting_bytes >= CHUNK_BYTES_MAX:
             self.flush()
         else:

@@ -41,7 +41,6 @@ from cluster.wire.frames import TokenRenewed, Welcome
 ATTEMPT_TIMEOUT_S = 5.0
 """Time allowed from opening the transport until Welcome, unless the connector has its own `patience_s`."""
 PASSWORD_TIMEOUT_S = 10.0
-"""Time allowed for a password function to return."""
 RENEWAL_S_MIN = 0.1
 """Minimum delay between token renewals, since a password function may keep returning an almost expired token."""
 NAMED_KEPT = 8
@@ -120,7 +119,6 @@ class ClientConnection:
         self._renewal: asyncio.Task[None] | None = None
 
     def start(self) -> tuple[asyncio.Future[None], asyncio.Task[None]]:
-        """Start the supervisor task, and return `first` and `supervisor`."""
         loop = asyncio.get_running_loop()
         self.first = loop.create_future()
         self.supervisor = loop.create_task(self._supervise(), name=f"kittiwake client {self._protocol.client_id}")
@@ -299,7 +297,6 @@ class ClientConnection:
     # LinkListener
 
     def made(self, link: Link) -> None:
-        """Send the login on the newly opened transport."""
         assert link is self._channel.link, "an attempt began before the last one was over"
         password, self._password = self._password, ""
         self._protocol.connection_made(self._credentials.user, password)

@@ -33,7 +33,6 @@ class Credentials:
 
     @property
     def has_password(self) -> bool:
-        """Whether a password or a password function was given."""
         return self._password != ""
 
     async def password(self) -> str:

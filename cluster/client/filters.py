@@ -48,7 +48,6 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
 
 
 def has_shared_rule(text: str) -> bool:
-    """Return whether a subscription's text has a rule with the option `shared`."""
     if "shared" not in text.lower():
         return False
     from cluster.folding.subscription import is_shared
@@ -57,7 +56,6 @@ def has_shared_rule(text: str) -> bool:
 
 
 def _document(text: str) -> dict[str, Any]:
-    """Parse a filter given as a JSON string."""
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError) as error:
@@ -78,7 +76,6 @@ def split_rule(text: str) -> tuple[str, str]:
 
 
 def has_names(text: str) -> bool:
-    """Return whether a filter uses `$names`."""
     if "$" not in text:
         return False
     from cluster.language.context import names_in

@@ -47,7 +47,6 @@ class LoopThread:
 
     @property
     def stopped(self) -> bool:
-        """Whether the event loop has stopped or is stopping."""
         return self._stopping
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
@@ -86,7 +85,6 @@ class LoopThread:
 
 
 def closed() -> ConnectionLostError:
-    """Return the exception for a call on a closed client."""
     return ConnectionLostError("the client is closed", reason_code="closed")
 
 
@@ -124,7 +122,6 @@ class Crossing:
                 self._wake()
 
     def abandon(self) -> None:
-        """Signal that the consumer has stopped, which unblocks `put`."""
         with self._changed:
             self._abandoned = True
             self._waiter = None

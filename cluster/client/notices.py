@@ -16,7 +16,6 @@ FILTERS_NAMED = 3
 REASONS_LOGGED = 16
 """Maximum distinct reasons for failed connection attempts that are logged per outage."""
 FILTER_SHOWN = 100
-"""Maximum characters of a filter in a log message."""
 
 
 class Notices:
@@ -87,7 +86,6 @@ class Notices:
         )
 
     def warned(self, number: int, warning: str) -> None:
-        """Log the broker's warning about a subscription."""
         LOG.warning("%s: subscription %d: %s", self._protocol.client_id, number, warning)
 
     def held(self) -> None:
@@ -101,7 +99,6 @@ class Notices:
         LOG.info("%s: closing %s, left by an earlier program", self._protocol.client_id, self._named(numbers))
 
     def _named(self, numbers: Sequence[int]) -> str:
-        """Format the ids and filters of the first few subscriptions for a log message."""
         filters = map(self._protocol.requests.filter_of, numbers[:FILTERS_NAMED])
         shown = ", ".join(
             f"subscription {number} ({filter[:FILTER_SHOWN]})" for number, filter in zip(numbers, filters, strict=False)

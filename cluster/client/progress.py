@@ -76,6 +76,5 @@ class Progress:
 
 
 def rejected(sequence: int, reason: str, *, overloaded: bool = False) -> RejectedError:
-    """Return the exception for a publication that the cluster rejected."""
     kind = OverloadedError if overloaded or reason.startswith(OVERLOADED) else RejectedError
     return kind(reason, sequence=sequence)

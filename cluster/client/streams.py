@@ -192,7 +192,6 @@ class Stream(abc.ABC):
         return rest
 
     def _discard(self) -> None:
-        """Stop delivery to this stream, and release the credit of its queued notifications."""
         self._delivery.close(self._inbox)
         self._streams.pop(self._inbox, None)
         self._channel.flush_soon()

@@ -297,7 +297,6 @@ class SubscribingClient:
         self._report_later()
 
     def _answered(self, request: Request) -> None:
-        """Complete a request after the broker's reply."""
         if request.settled is not None:
             request.settled(request)
         if request.kind == "set aside" and request.error is not None:
@@ -340,7 +339,6 @@ class SubscribingClient:
         return group
 
     def _check_unread(self) -> None:
-        """Find unread streams, set them aside, and log a warning for each."""
         delivery, welcome = self._protocol.delivery, self._protocol.welcome
         if welcome is not None:
             delivery.weigh(welcome.flight_bytes)
@@ -377,7 +375,6 @@ class SubscribingClient:
 
 
 def _at_place(error: KittiwakeError, place: int) -> KittiwakeError:
-    """Copy the error for one filter of a group, adding the filter's index to the message."""
     fresh = copy_error(error)
     fresh.args = (f"filter {place} of the group: {error}",)
     return fresh

@@ -95,7 +95,6 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
 
 
 def _why(error: Exception) -> str:
-    """Return ": " and the error's reason, or "" if OpenSSL gives none."""
     reason = error.reason.replace("_", " ").lower() if isinstance(error, ssl.SSLError) and error.reason else ""
     if not isinstance(error, ssl.SSLError):
         reason = str(error)

@@ -111,7 +111,6 @@ def check_request(frame: Define) -> None:
 
 
 def _check_text(text: str) -> None:
-    """Raise FilterError if a condition's text is too long or uses context variables (`$name`)."""
     size = len(text.encode(errors="replace"))
     if size > TEXT_BYTES:
         raise FilterError(f"a condition or shared rule of {size} bytes, the limit is {TEXT_BYTES}", limit=TEXT_BYTES)
@@ -206,5 +205,4 @@ def scope_of(receives: str) -> str:
 
 
 def digest(data: bytes) -> str:
-    """Return the first 32 hexadecimal digits of the data's SHA-256 hash."""
     return sha256(data).hexdigest()[:32]

@@ -43,9 +43,7 @@ class ResultLimits(NamedTuple):
 
     filters: FilterLimits
     attributes: int
-    """Maximum number of attributes in a publication."""
     string_bytes: int
-    """Maximum size of a string attribute."""
     forget_ms: int
     """The idle time after which a rule evicts a key (`folding.forget_s`)."""
     valid_ms_max: int

@@ -69,7 +69,6 @@ class ConditionRunner:
         self._writer = ResultWriter(definition, limits)
         self._frame_results = min(frame_results, FRAME_RESULTS)
         self._waiting: deque[QueuedResult] = deque()
-        """Results that have not been published yet."""
         self._in_flight: deque[QueuedResult] = deque()
         self._in_flight_bytes = self._window = self._window_bytes = 0
         self._following: int | None = None
@@ -168,7 +167,6 @@ class ConditionRunner:
         return fits and len(self._in_flight) < self._window
 
     def _settle(self, upto: int) -> list[frames.ClientFrame]:
-        """Return the frame that removes the acknowledged results from the session's queue."""
         position = 0
         while self._in_flight and self._in_flight[0].number <= upto:
             result = self._in_flight.popleft()

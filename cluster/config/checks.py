@@ -11,7 +11,6 @@ from cluster.loopback import is_loopback
 
 
 def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
-    """Yield (name, reason) for each invalid condition in the configuration."""
     from cluster.conditions.chains import check_sources
 
     most = config.folding.conditions

@@ -88,7 +88,6 @@ def _types_at(kind: Any, path: Places) -> list[Any]:
 
 
 def key_of(path: Places) -> str:
-    """Return ("limits", 3, "name") as `limits[3].name`."""
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
 
 

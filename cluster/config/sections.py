@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from cluster.messages import Definition
 
 MAX_SLOTS = 2047
-"""Maximum number of slices in one layer."""
 MAX_COPIES = 64
 """Maximum number of copies of the matcher layer. Each adds 8 kB to a view and receives every subscription change."""
 
@@ -42,7 +41,6 @@ STOP_SWAP_STOPS = (
 DATA_FILE = "coordinator.db"
 """A file present in every data directory, used to recognise one."""
 USERS_FILE = "users.yaml"
-"""Default name of the users file in the data directory."""
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -68,7 +66,6 @@ class Layers(Settings, frozen=True):
 
     @property
     def slices(self) -> int:
-        """The total number of slices in all layers."""
         return self.connection_points + self.access_points + self.matchers * self.matcher_copies + self.exit_points
 
 
@@ -578,7 +575,6 @@ class Config(Settings, frozen=True):
 
     @property
     def web_tls(self) -> TlsFiles | None:
-        """The web server's TLS files, or None for plain HTTP."""
         plain = is_loopback(self.web.host) or self.web.insecure is not None
         return self.web.tls or (None if plain else self.client_port.tls)
 

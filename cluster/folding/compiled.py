@@ -104,7 +104,6 @@ class RowMemory:
         return None
 
     def new(self) -> Memory:
-        """Return empty accumulators for a new key."""
         return [_new(function) for function in self._functions]
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
@@ -156,7 +155,6 @@ class RowMemory:
                 accumulator.told = accumulator.newest
 
     def size(self, memory: Memory) -> int:
-        """Estimate the memory used by the accumulators, in bytes."""
         total = 0
         for accumulator in memory:
             total += 64

@@ -52,11 +52,9 @@ class ConditionRule(Rule):
         self._ended_for_us = query.ended_for or 0
 
     def new(self, at_us: int) -> ConditionRow:
-        """Return the initial state for a new key."""
         return ConditionRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Update the key's state with a reading, and evaluate the condition."""
         row.newest = arrival
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -112,7 +110,6 @@ class ConditionRule(Rule):
         return True
 
     def is_empty(self, row: ConditionRow) -> bool:
-        """Return whether the key's state equals the initial state."""
         return row.state == OFF and not self._memory.used
 
     def is_evictable(self, row: ConditionRow) -> bool:
@@ -120,7 +117,6 @@ class ConditionRule(Rule):
         return row.state == OFF
 
     def describe(self, row: ConditionRow, now_us: int) -> str:
-        """Describe whether the condition holds, and when the next result is due."""
         since, due = seconds_text(now_us - row.since_us), seconds_text(row.state_us - now_us)
         return {
             OFF: "its condition does not hold",
@@ -130,7 +126,6 @@ class ConditionRule(Rule):
         }[row.state]
 
     def size(self, row: ConditionRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest) + self._memory.size(row.memory)
 
     def current(self, row: ConditionRow) -> list[RuleResult]:

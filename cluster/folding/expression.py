@@ -162,7 +162,6 @@ RowFunction = LastValue | LastTold | Aggregate | HowMany
 
 
 def children(node: Node) -> tuple[Node, ...]:
-    """Return the direct children of an expression node."""
     if isinstance(node, Arithmetic | Compared):
         return node.left, node.right
     if isinstance(node, AllOf | AnyOf):

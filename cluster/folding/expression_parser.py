@@ -64,14 +64,12 @@ class ExpressionParser(Parser[Node]):
         self._values = 0
 
     def condition(self) -> ConditionNode:
-        """Parse an expression that evaluates to true, false or unknown."""
         position = self._begin()
         found = self._condition(self._chain(0), position)
         _check_row_functions(found, position)
         return found
 
     def value(self) -> ValueNode:
-        """Parse an expression that evaluates to a value."""
         position = self._begin()
         found = _value(self._arithmetic(0), position)
         _check_row_functions(found, position)
@@ -123,13 +121,11 @@ class ExpressionParser(Parser[Node]):
         return found
 
     def accept_word(self, word: str) -> bool:
-        """Consume the next token if it is this word, reserved or not, and return whether it was."""
         kind, value, _ = self.tokens[self.at]
         return kind in ("name", word) and str(value).lower() == word and self.accept(kind)
 
     @property
     def ended(self) -> bool:
-        """Whether all tokens have been consumed."""
         return self.tokens[self.at][0] == "end"
 
     def _begin(self) -> int:

@@ -58,7 +58,6 @@ class FoldState(msgspec.Struct, array_like=True):
     """The serialised state of a rule."""
 
     format: int
-    """The FORMAT number of the release that wrote the state."""
     query: str
     told: int
     """Number of results emitted so far."""
@@ -69,7 +68,6 @@ class FoldState(msgspec.Struct, array_like=True):
     pause: tuple[int, int] = (0, 0)
     """Start and end of the most recent outage; see `Fold.pause`."""
     parts: int = 0
-    """The value of `FoldLimits.parts` when the state was written."""
 
 
 RowStep = tuple[int, Arrival | None]
@@ -99,9 +97,7 @@ class Fold:
     """The running state of one subscription's rule.
 
     Args:
-        query: The parsed rule.
         since_us: The start time on the rule's clock.
-        limits: Limits on the state of this rule.
         budget: A memory budget shared with other rules.
         context: The values of `$names`. The caller may modify the mapping at any time.
     """

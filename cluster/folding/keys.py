@@ -61,11 +61,9 @@ class GridCell(msgspec.Struct, frozen=True):
         return f"cell({name_text(self.latitude)}, {name_text(self.longitude)}, {literal_text(self.metres)})"
 
     def row(self, latitude: float) -> int:
-        """Return the index of the grid row that contains a latitude."""
         return math.floor(latitude * METRES_PER_DEGREE / self.metres)
 
     def column(self, row: int, longitude: float) -> int:
-        """Return the index of the grid column that contains a longitude in the given row."""
         middle = min(90.0, max(-90.0, (row + 0.5) * self.metres / METRES_PER_DEGREE))
         across = (longitude + 180) % 360 * METRES_PER_DEGREE * math.cos(math.radians(middle))
         return math.floor(across / self.metres)
@@ -99,7 +97,6 @@ class Per(msgspec.Struct, frozen=True):
         return ", ".join(map(str, self.parts)) or "all"
 
     def key(self, attributes: Mapping[str, Any], publisher: str) -> Key | None:
-        """Return the key of a reading; None if an attribute that it needs is absent or null."""
         values: list[Scalar] = []
         for part in self.parts:
             if type(part) is AttributeKey:
@@ -133,12 +130,10 @@ def key_of_values(values: Iterable[Scalar]) -> Key:
 
 
 def key_values(key: Key) -> tuple[Scalar, ...]:
-    """Decode a key into its component values."""
     return tuple(_decode(key))
 
 
 def parse_per(parser: ExpressionParser) -> Per:
-    """Parse the arguments of a `per` clause."""
     if parser.accept_word("all"):
         return Per(())
     parts = [_part(parser)]

@@ -173,7 +173,6 @@ def query_of(**keywords: Any) -> Query:
 
 
 def _read(name: str, value: Any, fields: dict[str, Any]) -> None:
-    """Parse one keyword's value and store it in `fields`, the arguments for Query."""
     if name in TIMES:
         try:
             seconds = seconds_of(value, name)

@@ -33,7 +33,6 @@ class OnlyRule(Rule):
         self._told_names = self._memory.told_names
 
     def new(self, at_us: int) -> OnlyRow:
-        """Return the initial state for a new key."""
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -56,9 +55,7 @@ class OnlyRule(Rule):
         return not self._memory.used
 
     def describe(self, row: OnlyRow, now_us: int) -> str:
-        """Explain that the reading was filtered out."""
         return "its condition does not hold for this reading"
 
     def size(self, row: OnlyRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self._memory.size(row.memory)

@@ -27,7 +27,6 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
     """For each value of the `latest` attribute, the publisher and arrival index of its buffered reading."""
     next_place: int = 0
-    """The arrival index for the next reading."""
     count: int = 0
     bytes: int = 0
     memory: list[Accumulator] = msgspec.field(default_factory=list)
@@ -100,11 +99,9 @@ class PeriodRule(Rule):
         return self._release(row, list(row.held), at_us)
 
     def is_empty(self, row: PeriodRow) -> bool:
-        """Return whether the buffer is empty and `urgent` keeps no state."""
         return not row.count and not self._memory.used
 
     def is_evictable(self, row: PeriodRow) -> bool:
-        """Return whether the buffer is empty."""
         return not row.count
 
     def describe(self, row: PeriodRow, now_us: int) -> str:
@@ -112,5 +109,4 @@ class PeriodRule(Rule):
         return f"{row.count} readings are held, for {seconds_text(row.due_us - now_us)} more"
 
     def size(self, row: PeriodRow) -> int:
-        """Estimate the memory used by the buffer, in bytes."""
         return ROW_SIZE + row.bytes + 150 * len(row.places) + self._memory.size(row.memory)

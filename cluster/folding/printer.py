@@ -33,12 +33,10 @@ _JOIN, _COMPARE, _ADD, _MULTIPLY, _FACTOR = range(5)
 
 
 def expression_text(node: Node) -> str:
-    """Return the canonical text of an expression."""
     return _text(node)[0]
 
 
 def _text(node: Node) -> tuple[str, int]:
-    """Return the node's text and its precedence level."""
     if isinstance(node, Constant):
         return literal_text(node.value), _FACTOR
     if isinstance(node, ContextName):
@@ -91,7 +89,6 @@ def _function(node: Absolute | Distance | LastValue | LastTold | Aggregate | How
 
 
 def _inside(node: Node, level: int) -> str:
-    """Format an operand, in parentheses if its precedence is below `level`."""
     text, own = _text(node)
     return text if own >= level else f"({text})"
 

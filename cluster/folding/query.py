@@ -38,9 +38,7 @@ OPTIONS = {
 }
 """The options of each rule, in the order in which canonical text lists them."""
 COMMON_OPTIONS = ("ordered", "at", "late", "shared")
-"""The options that every rule accepts."""
 NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
-"""The mandatory options of each rule."""
 MAX_TOP = 1000
 MAX_AT_MOST = 1_000_000
 MAX_EXPECTED = 10_000
@@ -192,7 +190,6 @@ def shown_name(aggregate: Aggregate) -> str:
 
 
 def _option_text(query: Query, name: str) -> str:
-    """Format one option as canonical text, or return "" if it is not set."""
     value = getattr(query, name)
     if value is None or value is False:
         return ""

@@ -25,11 +25,9 @@ class QuotaRule(Rule):
         self._at_most, self._within_us = query.at_most, query.within
 
     def new(self, at_us: int) -> QuotaRow:
-        """Return the initial state for a new key."""
         return QuotaRow(time_us=at_us)
 
     def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Emit the reading if the key has quota left in this period."""
         if row.due_us == NEVER:
             row.given, row.due_us = 0, (at_us // self._within_us + 1) * self._within_us
         if row.given == self._at_most:
@@ -38,7 +36,6 @@ class QuotaRule(Rule):
         return [RuleResult("reading", at_us, arrival)]
 
     def fire(self, row: QuotaRow, at_us: int) -> list[RuleResult]:
-        """Reset the key's count at the end of the period."""
         row.given, row.due_us = 0, NEVER
         return []
 
@@ -47,7 +44,6 @@ class QuotaRule(Rule):
         return not row.given
 
     def describe(self, row: QuotaRow, now_us: int) -> str:
-        """Describe how much of the quota is used, and when it resets."""
         return (
             f"{row.given} of {self._at_most} delivered; the next period begins in {seconds_text(row.due_us - now_us)}"
         )

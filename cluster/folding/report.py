@@ -50,7 +50,6 @@ class ReportRule(Rule):
         ]
 
     def new(self, at_us: int) -> ReportRow:
-        """Return the initial state for a new key."""
         return ReportRow(time_us=at_us, reported=0)
 
     def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -91,11 +90,9 @@ class ReportRule(Rule):
         return [RuleResult("report", at_us, values=values)]
 
     def is_empty(self, row: ReportRow) -> bool:
-        """Return whether the key has no readings left to report."""
         return not row.panes
 
     def describe(self, row: ReportRow, now_us: int) -> str:
-        """Describe when the next report is due."""
         return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
 
     def size(self, row: ReportRow) -> int:
@@ -119,11 +116,9 @@ class RunningReportRule(Rule):
         self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
 
     def new(self, at_us: int) -> RunningReportRow:
-        """Return the initial state for a new key."""
         return RunningReportRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Add a reading to the key's aggregates, and emit them."""
         self._memory.expire(row.memory, at_us)
         self._memory.add(row.memory, attributes, at_us)
         return [
@@ -135,9 +130,7 @@ class RunningReportRule(Rule):
         return False
 
     def describe(self, row: RunningReportRow, now_us: int) -> str:
-        """Explain that every reading triggers a report."""
         return "each reading triggers a report of the aggregates so far"
 
     def size(self, row: RunningReportRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self._memory.size(row.memory)

@@ -57,7 +57,6 @@ class FoldRow(msgspec.Struct, array_like=True):
     due_us: int = NEVER
     """The time of the key's next timer."""
     size: int = 0
-    """Estimated memory use, in bytes."""
 
 
 ROW_SIZE = 200
@@ -66,7 +65,6 @@ ARRIVAL_SIZE = 160
 
 
 def size_of(arrival: Arrival | None) -> int:
-    """Estimate the memory used by a stored reading, in bytes."""
     return 0 if arrival is None else ARRIVAL_SIZE + len(arrival.payload)
 
 
@@ -106,7 +104,6 @@ class FoldBudget:
 
 
 def seconds_text(microseconds: int) -> str:
-    """Format a duration in seconds for display. Negative durations are shown as 0."""
     return f"{max(microseconds, 0) / 1_000_000:,.1f} s"
 
 
@@ -141,7 +138,6 @@ class Rule:
         return False
 
     def new(self, at_us: int) -> Any:
-        """Return the initial state for a new key."""
         raise NotImplementedError
 
     def expect(self, row: Any) -> None:

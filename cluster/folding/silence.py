@@ -37,7 +37,6 @@ class SilenceRule(Rule):
         row.is_expected = True
 
     def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Restart the key's silence timer, and emit "back" if the key was silent."""
         results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
         row.heard_us, row.is_silent, row.newest = at_us, False, arrival
         row.due_us = self.deadline(at_us, self._silent_us)
@@ -49,7 +48,6 @@ class SilenceRule(Rule):
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
-        """Postpone the key's silence timer, unless it has already fired."""
         if row.is_silent:
             return False
         row.due_us += by_us
@@ -64,7 +62,6 @@ class SilenceRule(Rule):
         return not row.is_expected
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
-        """Describe how long ago the key's latest reading arrived."""
         return f"the last reading arrived {seconds_text(now_us - row.heard_us)} ago"
 
     def size(self, row: SilenceRow) -> int:
@@ -72,7 +69,6 @@ class SilenceRule(Rule):
         return ROW_SIZE + size_of(row.newest)
 
     def current(self, row: SilenceRow) -> list[RuleResult]:
-        """Return a "silent" result if the key is currently silent."""
         return [RuleResult("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
 
 
@@ -91,13 +87,11 @@ class WatchedConditionRule(Rule):
         self.silence = SilenceRule(query, limits, context)
 
     def new(self, at_us: int) -> WatchedRow:
-        """Return the initial state for a new key."""
         row = WatchedRow(time_us=at_us, condition=self.condition.new(at_us), silence=self.silence.new(at_us))
         row.due_us = row.silence.due_us
         return row
 
     def expect(self, row: WatchedRow) -> None:
-        """Mark the key as listed in `expect`, so that it is never evicted."""
         row.silence.is_expected = True
 
     def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -118,7 +112,6 @@ class WatchedConditionRule(Rule):
         return results
 
     def set_pause(self, pause: tuple[int, int]) -> None:
-        """Record the most recent outage in both the condition and the silence detector."""
         self.pause = self.condition.pause = self.silence.pause = pause
 
     def postpone(self, row: WatchedRow, by_us: int) -> bool:
@@ -136,7 +129,6 @@ class WatchedConditionRule(Rule):
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def describe(self, row: WatchedRow, now_us: int) -> str:
-        """Describe the key's condition and the time since its latest reading."""
         condition, silence = self.condition, self.silence
         return f"{condition.describe(row.condition, now_us)}; {silence.describe(row.silence, now_us)}"
 
@@ -145,5 +137,4 @@ class WatchedConditionRule(Rule):
         return ROW_SIZE + self.condition.size(row.condition) + ROW_SIZE
 
     def current(self, row: WatchedRow) -> list[RuleResult]:
-        """Return "entered" if the key's condition is active, and "silent" if the key is silent."""
         return self.condition.current(row.condition) + self.silence.current(row.silence)

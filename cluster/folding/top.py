@@ -65,7 +65,6 @@ class TopRule(Rule):
         self._by = self._memory.compile(query.by)
 
     def new(self, at_us: int) -> TopRow:
-        """Return the initial state for a new key."""
         return TopRow(time_us=at_us)
 
     def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -121,7 +120,6 @@ class TopRule(Rule):
         return results
 
     def _emit_new(self, row: TopRow, at_us: int) -> list[RuleResult]:
-        """Emit the top k candidates that have not been emitted yet."""
         results = []
         for rank, one in enumerate(self._first(row), 1):
             if not one.given:
@@ -143,19 +141,15 @@ class TopRule(Rule):
         return first
 
     def is_empty(self, row: TopRow) -> bool:
-        """Return whether the key has no candidates."""
         return not row.candidates
 
     def describe(self, row: TopRow, now_us: int) -> str:
-        """Explain that the reading is not in the top k, and how many candidates there are."""
         return f"it is not among the first {self._top}; {len(row.candidates)} readings can still be"
 
     def size(self, row: TopRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + row.bytes + 150 * len(row.candidates)
 
     def current(self, row: TopRow) -> list[RuleResult]:
-        """Return the current top k as results, best first."""
         return [
             RuleResult("reading", row.time_us, one.arrival, rank=rank) for rank, one in enumerate(self._first(row), 1)
         ]

@@ -91,7 +91,6 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
     highest: Number | None = None
 
     def add(self, value: Number) -> None:
-        """Update the count, sum, minimum and maximum with a value."""
         self.count += 1
         self.sum = combined("sum", self.sum, value)
         if self.lowest is None or value < self.lowest:
@@ -100,7 +99,6 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
             self.highest = value
 
     def join(self, other: Tally) -> None:
-        """Merge another tally into this one."""
         self.count += other.count
         self.sum = combined("sum", self.sum, other.sum)
         if other.lowest is not None and (self.lowest is None or other.lowest < self.lowest):

@@ -44,7 +44,6 @@ def find(m: int, subscription: int) -> int:
 
 @compiled
 def remove(m: int, subscription: int) -> bool:
-    """Remove a subscription, and return whether it existed."""
     first = find(m, subscription)
     if first == 0:
         return False

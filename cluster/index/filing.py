@@ -105,14 +105,12 @@ FULL, ONE_PREDICATE, ONE_RANGE, REST = 0, 1, 2, 3
 
 @compiled
 def attribute_share(m: int, attribute: int) -> float:
-    """Return the estimated share of publications that have an attribute."""
     total = load_double(m + H_TOTAL)
     return (load_double(m + A_SEEN + 8 * attribute) + 0.5 * _PRIOR) / (total + _PRIOR)
 
 
 @compiled
 def predicate_share(m: int, predicate: int) -> float:
-    """Return the estimated share of publications that make a predicate true."""
     meta = load64(m + P_META + 8 * predicate)
     total = load_double(m + H_TOTAL)
     if meta & 0xFF == EQUAL:

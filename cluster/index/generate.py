@@ -129,7 +129,6 @@ def simplified(code: str) -> str:
 
 
 def _short(name: re.Match[str]) -> str:
-    """Reduce a mangled symbol to its module, function name and number."""
     return re.sub(r"\d+", ".", name[1]).removeprefix(".cluster.index.") + f".{name[2]}"
 
 
@@ -152,7 +151,6 @@ def _plain(function: Callable[..., int], native: str) -> str:
 
 
 def main() -> None:
-    """Regenerate `kernels.bc`."""
     if binding.llvm_version_info[0] != LLVM or platform.machine() != "x86_64":
         sys.exit(f"the file is made on x86-64, with LLVM {LLVM}, which all later ones can read:\n    {COMMAND}")
     BITCODE.write_bytes(generate())

@@ -93,7 +93,6 @@ def take_values(m: int, slot: int, columns: int) -> None:
 
 @compiled
 def count_hits(m: int, slot: int, hits: int) -> None:
-    """Add `hits` to the hit count of the publication in `slot`."""
     store64(m + S_HITS + 8 * slot, load64(m + S_HITS + 8 * slot) + hits)
 
 

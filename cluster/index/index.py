@@ -46,7 +46,6 @@ class Index:
         self._map[layout.H_WEIGHT : layout.H_WEIGHT + 8] = struct.pack("<d", 1.0)
 
     def add(self, subscription: int, normal_form: NormalForm, client: int) -> None:
-        """Add or replace a subscription; see `add_encoded`."""
         self.add_encoded(subscription, encode_normal(normal_form), client)
 
     def add_encoded(self, subscription: int, normal_form: bytes, client: int) -> None:
@@ -81,7 +80,6 @@ class Index:
             raise MemoryError("the index knows as many attributes as it can")
 
     def remove(self, subscription: int) -> bool:
-        """Remove a subscription, and return whether it existed."""
         if not 0 <= subscription < _MODULUS:
             return False
         if subscription >= _SIGN:

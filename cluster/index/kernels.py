@@ -103,7 +103,6 @@ def emit(bitcode: bytes, target: binding.TargetMachine) -> bytes:
 
 
 def _folders() -> list[Path]:
-    """Return the candidate cache folders for the object file, in order of preference."""
     folders = [Path(__file__).parent / "__pycache__"]
     try:
         cache = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser()
@@ -121,7 +120,6 @@ def _key(bitcode: bytes) -> str:
 
 
 def _read(path: Path) -> bytes | None:
-    """Read a cached object file, or return None if it is missing or fails its checksum."""
     try:
         content = path.read_bytes()
     except OSError:
@@ -131,7 +129,6 @@ def _read(path: Path) -> bytes | None:
 
 
 def _write(path: Path, code: bytes) -> None:
-    """Atomically write an object file to the cache, prefixed with its checksum."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=path.parent, prefix=path.stem, delete=False) as file:
         file.write(hashlib.sha256(code).digest() + code)

@@ -186,7 +186,6 @@ MAPPING_BYTES = POOL + (len(POOL_SIZES) + 1 << REGION_BITS)
 
 
 def pool_start(size_class: int) -> int:
-    """Return the offset of the first block of a size class."""
     return POOL + size_class * REGION_STEP
 
 

@@ -54,19 +54,16 @@ store_double = intrinsic(_store(_F64, False, types.float64))
 
 @intrinsic
 def swap16(typingctx: Any, value: Any) -> Any:
-    """Byte-swap the low 16 bits, and zero-extend the result."""
     return types.int64(types.int64), _swapped(16)
 
 
 @intrinsic
 def swap32(typingctx: Any, value: Any) -> Any:
-    """Byte-swap the low 32 bits, and zero-extend the result."""
     return types.int64(types.int64), _swapped(32)
 
 
 @intrinsic
 def swap64(typingctx: Any, value: Any) -> Any:
-    """Byte-swap a 64-bit integer."""
     return types.int64(types.int64), _swapped(64)
 
 
@@ -122,7 +119,6 @@ def unsigned_to_double(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def shift_right(typingctx: Any, value: Any, bits: Any) -> Any:
-    """Shift right and fill with zeros."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.lshr(arguments[0], arguments[1])
@@ -132,7 +128,6 @@ def shift_right(typingctx: Any, value: Any, bits: Any) -> Any:
 
 @intrinsic
 def below(typingctx: Any, left: Any, right: Any) -> Any:
-    """Compare as unsigned integers: left < right."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.icmp_unsigned("<", arguments[0], arguments[1])
@@ -152,7 +147,6 @@ def lowest_bit(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def count_bits(typingctx: Any, value: Any) -> Any:
-    """Return the number of set bits."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.ctpop(arguments[0])
@@ -229,7 +223,6 @@ _WORDS = ir.VectorType(_I32, 16)
 
 
 def _spread(builder: Any, value: Any, vector: Any) -> Any:
-    """Broadcast a scalar to all elements of a vector."""
     one = builder.insert_element(ir.Constant(vector, ir.Undefined), value, ir.Constant(_I32, 0))
     zeros = ir.Constant(ir.VectorType(_I32, vector.count), [0] * vector.count)
     return builder.shuffle_vector(one, ir.Constant(vector, ir.Undefined), zeros)

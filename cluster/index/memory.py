@@ -15,7 +15,6 @@ KEPT = 1 << 17
 
 
 def address(array: np.ndarray) -> int:
-    """Return the memory address of an array's data."""
     return int(array.__array_interface__["data"][0])
 
 

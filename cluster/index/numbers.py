@@ -31,7 +31,6 @@ def take(m: int, highest: int, free: int, nexts: int, befores: int) -> int:
 
 @compiled
 def give_back(m: int, highest: int, free: int, nexts: int, befores: int, number: int) -> None:
-    """Return an id to the free list."""
     head = load64(m + free)
     store32(m + nexts + 4 * number, head | _FREE)
     store32(m + befores + 4 * number, 0)

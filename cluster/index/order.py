@@ -52,7 +52,6 @@ def _move(m: int, source: int, target: int) -> None:
 
 @compiled
 def _insert_leaf(m: int, rank: int) -> int:
-    """Insert an empty leaf at a rank, and return its id."""
     leaves = load64(m + H_LEAVES)
     store64(m + H_LEAVES, leaves + 1)
     for other in range(leaves, rank, -1):
@@ -143,7 +142,6 @@ def insert(m: int, client: int, subscription: int, conjunction: int) -> int:
 
 @compiled
 def remove(m: int, position: int) -> None:
-    """Remove the subscription at a position."""
     leaf = position // LEAF
     count = load32(m + O_COUNT + 4 * leaf) - 1
     for index in range(position - leaf * LEAF, count):
@@ -169,7 +167,6 @@ def remove(m: int, position: int) -> None:
 
 @compiled
 def _join(m: int, leaf: int, following: int) -> None:
-    """Merge the leaf `following` into `leaf`."""
     count = load32(m + O_COUNT + 4 * leaf)
     more = load32(m + O_COUNT + 4 * following)
     for index in range(more):

@@ -138,7 +138,6 @@ def _value(at: int, end: int) -> tuple[int, int, int]:
 
 @compiled
 def _bool(at: int, end: int) -> tuple[int, int]:
-    """Read a boolean. Return the next address and 0 or 1."""
     if at == 0 or at >= end or load8(at) & 0xFE != 0xC2:
         return 0, 0
     return at + 1, load8(at) & 1
@@ -163,7 +162,6 @@ def _attribute(m: int, at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _double(kind: int, bits: int) -> float:
-    """Convert a tagged number to the nearest double."""
     if kind == DOUBLE:
         return double_of(bits)
     return unsigned_to_double(bits) if kind == WHOLE else float(bits)
@@ -376,7 +374,6 @@ def _kinds(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]:
 
 @compiled
 def _operator(at: int, length: int) -> int:
-    """Return the code of a pattern operator's name, or 0 if it is unknown."""
     if length == 11 and load64(at) == _STARTS_W and load32(at + 7) == _WITH:
         return PREFIX
     if length == 9 and load64(at) == _ENDS_WIT and load8(at + 8) == _H:

@@ -31,7 +31,6 @@ _start = compiled(pool_start)
 
 @compiled
 def size_class(m: int, size: int) -> int:
-    """Return the smallest class whose blocks hold `size` bytes."""
     if size <= 256:
         return (size + 15) // 16 - 1
     index = 16
@@ -59,7 +58,6 @@ def acquire(m: int, size: int, cell: int, kind: int) -> int:
 
 @compiled
 def own(m: int, ref: int, cell: int) -> None:
-    """Make `cell` the owner of a block."""
     store64(m + ref, cell | (load64(m + ref) & _KIND_MASK))
     store64(m + cell, ref)
 

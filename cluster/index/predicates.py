@@ -158,7 +158,6 @@ def _note_unused(m: int, attribute: int) -> None:
 
 @compiled
 def use_attribute(m: int, attribute: int) -> None:
-    """Increment an attribute's reference count."""
     store32(m + A_USES + 4 * attribute, load32(m + A_USES + 4 * attribute) + 1)
 
 
@@ -298,7 +297,6 @@ def find_affix(m: int, attribute: int, type_: int, address: int, length: int) ->
 
 @compiled
 def _drop_one(m: int, predicate: int) -> bool:
-    """Decrement a predicate's reference count, and return whether it reached zero."""
     uses = load32(m + P_USES + 4 * predicate) - 1
     store32(m + P_USES + 4 * predicate, uses)
     return uses == 0

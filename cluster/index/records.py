@@ -70,7 +70,6 @@ EARTH_RADIUS_METRES = 6_371_008.8  # as in language/geo.py, whose formula `is_ne
 
 @compiled
 def arguments_of(type_: int) -> int:
-    """Return the number of argument words of a record operation."""
     if type_ in (RANGE, EXACT):
         return 2
     if type_ == NOT_IN:
@@ -197,7 +196,6 @@ def destroy(m: int, conjunction: int) -> None:
 
 @compiled
 def kind_bit(kind: int) -> int:
-    """Return the bit that represents a value kind in a kind mask."""
     if kind == TEXT:
         return STRING_BIT
     if kind == BOOLEAN:

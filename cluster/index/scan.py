@@ -22,7 +22,6 @@ class Scan:
         self._subscriptions: dict[int, tuple[int, NormalForm]] = {}
 
     def add(self, subscription: int, normal_form: NormalForm, client: int) -> None:
-        """Add a subscription, or replace the one with this id."""
         self._subscriptions[subscription] = (client, normal_form)
 
     def add_encoded(self, subscription: int, normal_form: bytes, client: int) -> None:
@@ -30,7 +29,6 @@ class Scan:
         self.add(subscription, decode_normal(normal_form), client)
 
     def remove(self, subscription: int) -> bool:
-        """Remove a subscription, and return whether it existed."""
         return self._subscriptions.pop(subscription, None) is not None
 
     def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None) -> Hits:

@@ -167,7 +167,6 @@ def _search_group(m: int, payload: int) -> int:
 
 @compiled
 def _clear(m: int, slot: int) -> None:
-    """Discard the hits of a publication slot."""
     leaves = load64(m + H_LEAVES)
     for rank in range(leaves):
         store8(m + O_TOUCHED + TOUCHED_STEP * slot + rank, 0)
@@ -201,7 +200,6 @@ def _read_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
 
 @compiled
 def _count_leaf(m: int, slot: int, leaf: int) -> int:
-    """Count a publication slot's hits in one order leaf."""
     count = 0
     for index in range(_LEAF // 64):
         count += count_bits(load64(m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)))
@@ -300,7 +298,6 @@ def _take_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int, later
 
 @compiled
 def _has_hits(m: int, slot: int, leaf: int) -> bool:
-    """Return whether a publication slot has any hit in an order leaf."""
     bits = m + O_BITS + BITS_STEP * slot + (_LEAF // 8) * leaf
     return load64(bits) | load64(bits + 8) | load64(bits + 16) | load64(bits + 24) != 0
 

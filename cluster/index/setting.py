@@ -116,7 +116,6 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
 
 @compiled
 def forget(m: int, slot: int) -> None:
-    """Evict an entry from the string value cache."""
     ref = load64(slot + 16)
     if ref:
         size = 16 + (load32(m + ref + 8) + 7) // 8 * 8 + 4 * load32(m + ref + 12)

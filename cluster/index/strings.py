@@ -9,7 +9,6 @@ from cluster.index.machine import load8, load64, store8, store64
 
 @compiled
 def equal(left: int, right: int, length: int) -> bool:
-    """Return whether `length` bytes at two addresses are equal."""
     while length >= 8:
         if load64(left) != load64(right):
             return False
@@ -24,7 +23,6 @@ def equal(left: int, right: int, length: int) -> bool:
 
 @compiled
 def copy(source: int, target: int, length: int) -> None:
-    """Copy `length` bytes from one address to another."""
     while length >= 8:
         store64(target, load64(source))
         source += 8

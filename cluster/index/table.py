@@ -14,7 +14,6 @@ _BUCKETS_MIN = 8
 
 @compiled
 def bucket_of(hash32: int, buckets: int) -> int:
-    """Return the bucket of a hash among `buckets`."""
     mask = 8
     while mask < buckets:
         mask *= 2

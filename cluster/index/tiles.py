@@ -95,7 +95,6 @@ _GREATEST = 1.7976931348623157e308
 
 @compiled
 def key_columns(m: int, key: int) -> int:
-    """Return the number of columns of a key."""
     return load32(m + key + KEY_COUNTS)
 
 
@@ -107,7 +106,6 @@ def key_others(m: int, key: int) -> int:
 
 @compiled
 def columns_at(m: int, key: int) -> int:
-    """Return the address of a key's first column word."""
     return m + key + KEY_WORDS + 8 * key_others(m, key)
 
 
@@ -225,7 +223,6 @@ def fine_code_of(value: float, start: float, scale: float) -> int:
 
 @compiled
 def code_of(value: float, start: float, scale: float) -> int:
-    """Quantise a value to its one-byte code."""
     return fine_code_of(value, start, scale) >> 8
 
 

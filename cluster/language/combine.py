@@ -111,7 +111,6 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
 
 
 def member(attribute: str, values: tuple[_Value, ...], *, negated: bool) -> OneOf:
-    """Return a OneOf atom whose values are sorted and deduplicated."""
     return OneOf(attribute, _distinct(values), negated)
 
 

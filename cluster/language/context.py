@@ -113,7 +113,6 @@ def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
 
 
 def names_of(predicate: Predicate) -> tuple[str, ...]:
-    """Return the names of the context variables that a predicate uses."""
     values = predicate.values if isinstance(predicate, Membership) else astuple(predicate)
     return tuple(one.name for one in values if isinstance(one, ContextName))
 

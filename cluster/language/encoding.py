@@ -19,7 +19,6 @@ _CONJUNCTIONS = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 def encode_normal(form: NormalForm) -> bytes:
-    """Encode a normal form as msgpack."""
     return _ENCODER.encode(form)
 
 

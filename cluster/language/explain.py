@@ -285,7 +285,6 @@ def _unknown(name: str, attributes: Mapping[str, object], kinds: list[int]) -> F
 
 
 def _held(name: str, attributes: Mapping[str, object]) -> str:
-    """Describe an attribute's type and value, such as "no2 is the number 40"."""
     if name not in attributes:
         return f"{name_text(name)} is absent"
     value = attributes[name]

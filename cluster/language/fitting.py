@@ -45,7 +45,6 @@ from cluster.language.normal import (
 from cluster.language.printer import name_text
 
 MAX_NAMES = 1000
-"""Maximum number of attribute names that `Seen` tracks."""
 COMPARED = 8
 """Number of known names, the most similar first, that are compared in detail with a misspelt name."""
 MAX_MISFITS = 3
@@ -85,7 +84,6 @@ class Seen(msgspec.Struct, array_like=True):
             counts[place] += 1
 
     def join(self, other: Seen) -> None:
-        """Add the counts of another `Seen`."""
         self.readings += other.readings
         self.more = self.more or other.more
         for name, theirs in other.names.items():

@@ -22,7 +22,6 @@ Ranges = tuple[tuple[float, float], ...]
 
 
 def is_place(latitude: float, longitude: float) -> bool:
-    """Return whether the latitude and longitude are in their valid ranges."""
     return -90 <= latitude <= 90 and -180 <= longitude <= 180
 
 

@@ -37,12 +37,10 @@ def normal_matches(form: NormalForm, attributes: Mapping[str, object]) -> bool:
 
 
 def conjunction_holds(conjunction: Conjunction, attributes: Mapping[str, object]) -> bool:
-    """Return whether all atoms of the conjunction hold for the attributes."""
     return all(holds(atom, attributes) for atom in conjunction)
 
 
 def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
-    """Return whether one atom of a normal form holds for the attributes."""
     if type(atom) is Near:
         return _near(atom, attributes)
     assert not isinstance(atom, Near)
@@ -66,7 +64,6 @@ def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value
 
 
 def kinds_of(values: tuple[bool | int | float | str, ...]) -> int:
-    """Return the bit mask of the types that occur in `values`."""
     mask = 0
     for value in values:
         mask |= _KIND_OF_TYPE[type(value)]

@@ -67,24 +67,20 @@ class Parser(Generic[Node]):
 
     @property
     def position(self) -> int:
-        """The character offset of the next token."""
         return self.tokens[self.at][2]
 
     def accept(self, kind: str) -> bool:
-        """Consume the next token if it is this symbol or keyword, and return whether it was."""
         if self.tokens[self.at][0] != kind:
             return False
         self.at += 1
         return True
 
     def expect(self, kind: str) -> None:
-        """Consume the next token, which must be this symbol or keyword."""
         if self.tokens[self.at][0] != kind:
             raise self.error(f"expected {kind!r}", found=True)
         self.at += 1
 
     def name(self) -> str:
-        """Parse an attribute name."""
         kind, value, _ = self.tokens[self.at]
         if kind != "name" and kind != "quoted":
             raise self.error("expected an attribute's name", found=True)

@@ -129,7 +129,6 @@ def _like(pattern: str) -> Callable[[str], bool]:
 
 @lru_cache(maxsize=4096)
 def string_test(operator: str, text: str) -> Callable[[str], bool]:
-    """Compile a string operator and its argument into a function that tests a string."""
     if operator == "starts_with":
         return lambda value: value.startswith(text)
     if operator == "ends_with":

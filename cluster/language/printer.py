@@ -61,7 +61,6 @@ def name_text(name: str) -> str:
 
 
 def literal_text(value: Scalar | ContextName) -> str:
-    """Format a value as a literal of the filter language."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):

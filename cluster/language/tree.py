@@ -111,7 +111,6 @@ class IsNotTrue(msgspec.Struct, frozen=True):
 
 
 EVERYTHING = And(())
-"""The filter `true`, which matches every publication."""
 
 Predicate = Comparison | Range | Membership | StringMatch | KindTest | WithinBox | NearPoint
 Tree = Predicate | Not | And | Or | IsNotTrue
@@ -197,7 +196,6 @@ def string_match(attribute: object, operator: str, text: object) -> StringMatch:
 
 
 def kind_test(attribute: object, kind: str) -> KindTest:
-    """Return a test for presence or type; `kind` is one of KIND_TESTS."""
     assert kind in KIND_TESTS, kind
     return KindTest(attribute_name(attribute), kind)
 
@@ -281,7 +279,6 @@ def takes_not(node: Tree) -> bool:
 
 
 def attributes_of(tree: Tree) -> frozenset[str]:
-    """Return the names of all attributes that the tree mentions."""
     names: set[str] = set()
     for node, _ in walk(tree):
         names.update(_names(node))
@@ -289,7 +286,6 @@ def attributes_of(tree: Tree) -> frozenset[str]:
 
 
 def measure(tree: Tree) -> tuple[int, int]:
-    """Return (predicates, depth) of a tree."""
     predicates = depth = 0
     for node, level in walk(tree):
         depth = max(depth, level)

@@ -34,11 +34,9 @@ class Leftovers:
         return bool(self._urgent)
 
     def of(self, group: int) -> Mapping[int, None]:
-        """Return the leftover subscription ids of a key group."""
         return self._groups.get(group, _NONE)
 
     def add(self, group: int, subscriptions: Iterable[int]) -> None:
-        """Schedule subscriptions of a key group for removal."""
         known = self._groups.setdefault(group, {})
         self._size -= len(known)
         known.update(dict.fromkeys(subscriptions))
@@ -51,7 +49,6 @@ class Leftovers:
         self._urgent = self._groups.keys() & groups
 
     def discard(self, group: int, subscription: int) -> None:
-        """Cancel the pending removal of a subscription, if there is one."""
         known = self._groups.get(group)
         if known is None or subscription not in known:
             return

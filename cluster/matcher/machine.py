@@ -126,7 +126,6 @@ class Matcher:
         )
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Process one event and return the resulting instructions, in order."""
         match event:
             case Received(peer, Batch() as batch):
                 return self._match(peer, batch) if batch.epoch >= self._recovered else []
@@ -144,7 +143,6 @@ class Matcher:
         return out
 
     def gauges(self) -> dict[str, int]:
-        """Return the matcher's counters, its subscription count and its memory use."""
         return self.counters | {
             "subscriptions": len(self.table) - len(self._leftovers),
             "subscription_bytes": self.table.form_bytes,
@@ -411,7 +409,6 @@ class _Part(NamedTuple):
 
 
 def _parts(batch: Batch, publications: DecodedBatch) -> list[_Part]:
-    """Split a batch by exit point, in slot order."""
     rejected = publications.rejected
     exit_points = set(batch.exit_points)
     if len(exit_points) == 1:

@@ -55,7 +55,6 @@ class RecentAttributes:
             self._former, self._present = self._present, Seen()
 
     def seen(self) -> Seen:
-        """Return the attribute statistics of both generations, merged."""
         both = Seen()
         both.join(self._present)
         both.join(self._former)

@@ -35,7 +35,6 @@ class SubscriptionTable:
         rows[change.subscription] = change
 
     def remove(self, group: int, subscription: int) -> bool:
-        """Remove a subscription, and return whether it existed."""
         row = self._groups[group].pop(subscription, None)
         if row is None:
             return False

@@ -73,7 +73,6 @@ class GroupTally:
 
 
 def _groups_of(entries: list[SubscriptionChange]) -> Column:
-    """Return the key group of each entry."""
     return key_groups(np.array([entry.subscription for entry in entries], U64))
 
 
@@ -101,7 +100,6 @@ class OutgoingGroups:
     in_flight: int = 0
     """Number of entries sent but not yet acknowledged."""
     ended: bool = False
-    """Whether GroupsEnd was sent."""
 
     @property
     def walked(self) -> bool:

@@ -37,12 +37,10 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the condition is paused or has failed, in which case it has no session."""
         return self.state in ("paused", "failed")
 
     @property
     def text(self) -> str:
-        """The filter and rule in subscription syntax."""
         return f"{self.filter} then {self.rule}"
 
 

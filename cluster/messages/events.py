@@ -32,9 +32,7 @@ class ClientConnected(NamedTuple):
     connection: int
     """The shell's id for the connection, which is never reused."""
     address: str = ""
-    """The client's IP address, or "" if unknown."""
     certificate_name: str = ""
-    """The name in the client's TLS certificate, or "" without one."""
     protocol: str = ""
     """Empty for the native protocol, or "mqtt" for MQTT 3.1.1 and 5."""
 
@@ -123,7 +121,6 @@ class JournalRestored(NamedTuple):
     memory: Any
     """The restored state: a `Recovered` from `connection_point/journal.py`."""
     now_us: int
-    """The current time in Unix microseconds."""
 
 
 class Stored(NamedTuple):
@@ -165,7 +162,6 @@ class OutputState(NamedTuple):
     errors: int
     """Writes that failed because the disk was full."""
     full: bool
-    """Whether the disk is full now."""
     pending: int
     """Rows not yet committed."""
 

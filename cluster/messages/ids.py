@@ -50,15 +50,12 @@ def first_number(incarnation: int) -> int:
 
 
 def client_key(slot: int, session: int) -> ClientKey:
-    """Return a client's cluster-wide key, given its connection point's slot and its session number."""
     return ClientKey(slot << SESSION_BITS | session)
 
 
 def slot_of(client: int) -> int:
-    """Return the slot of the client's connection point."""
     return client >> SESSION_BITS
 
 
 def subscription_id(client: ClientKey, number: int) -> SubscriptionId:
-    """Return the cluster-wide id of the client's subscription `number`."""
     return SubscriptionId(client << SUBSCRIPTION_BITS | number)

@@ -37,7 +37,6 @@ class Explain(Message, frozen=True, array_like=True, tag=90, gc=False):
     """The query id, echoed in the reply."""
     client: int
     number: int
-    """The client's subscription number."""
     publisher: str
     """With `sequence`, identifies the publication. Empty if the query is only about the subscription."""
     sequence: int

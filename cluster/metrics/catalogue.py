@@ -66,7 +66,6 @@ class Metric:
 
 _UNITS = ("seconds", "bytes")
 SLICE_LABELS = ("layer", "slot")
-"""The labels of every per-slice metric."""
 _ALL = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
 
 

@@ -26,12 +26,10 @@ class Histogram:
         self._array = np.array(self.bounds, np.int64)
 
     def add(self, value: float, count: int = 1) -> None:
-        """Record `count` occurrences of `value`."""
         self.counts[bisect_left(self.bounds, value)] += count
         self.sum += value * count
 
     def add_all(self, values: Sequence[int], counts: Sequence[int]) -> None:
-        """Record `counts[i]` occurrences of each `values[i]`."""
         if len(values) < VECTOR:
             for value, count in zip(values, counts, strict=True):
                 self.add(value, count)

@@ -17,9 +17,7 @@ class Slice:
 
     incarnation: int
     report: Report | None
-    """The slice's latest report, or None before the first."""
     host: str = ""
-    """The host that runs the slice, or "" if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +71,6 @@ class Ledger:
             self._durations("transition", phases, whole=committed)
 
     def recovery(self, phases: Mapping[str, int]) -> None:
-        """Record a finished recovery, given the milliseconds spent in each phase."""
         self.counters["recoveries"] += 1
         self._durations("recovery", phases, whole=True)
 

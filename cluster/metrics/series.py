@@ -10,7 +10,6 @@ from cluster.messages import COORDINATOR
 from cluster.metrics.catalogue import AUTOSCALER, METRICS, SLICE_LABELS, Kind, Metric
 
 Values = Mapping[tuple[str, ...], float]
-"""A metric's values, keyed by the tuple of label values."""
 
 
 class Series(NamedTuple):

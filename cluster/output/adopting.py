@@ -29,7 +29,6 @@ POLL_S = 0.05
 
 
 def left_behind(local: Disk, slot: int) -> bool:
-    """Return whether a slot has write-ahead files."""
     return any((parts := file_named(name)) and parts[0] == "wal" for name in local.names(slot_folder(slot)))
 
 

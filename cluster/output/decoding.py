@@ -109,7 +109,6 @@ def _batches(
 
 
 def _with_offsets(file: pq.ParquetFile, offsets: range) -> list[int]:
-    """Return the row groups that may contain any of these offsets."""
     found = []
     for group in range(file.num_row_groups):
         bounds = file.metadata.row_group(group).column(0).statistics

@@ -124,7 +124,6 @@ def slot_folder(slot: int) -> str:
 
 
 def slot_named(name: str) -> int | None:
-    """Parse the slot number from a folder name, or return None if it is not a slot folder."""
     found = _SLOT.fullmatch(name)
     return int(found[1]) if found else None
 
@@ -134,7 +133,6 @@ def manifest_name(term: int, roll: int) -> str:
 
 
 def manifest_named(name: str) -> tuple[int, int] | None:
-    """Parse (term, roll) from a file name, or return None if it is not a manifest."""
     found = _NAME.fullmatch(name)
     return (int(found[1]), int(found[2])) if found else None
 
@@ -164,9 +162,7 @@ class Manifest:
     segments: dict[str, Segment] = field(default_factory=dict)
     lost: list[Lost] = field(default_factory=list)
     lines: int = 0
-    """Number of lines applied."""
     end: int = 0
-    """Total bytes of those lines."""
     chain: int = 0
     """The CRC of the last line."""
     removed: list[str] = field(default_factory=list)

@@ -91,7 +91,6 @@ class Log:
         raise OutputError("manifests keep being replaced while they are read", file=folder)
 
     def slots(self) -> dict[int, SlotRange]:
-        """Return the range of readable offsets of each slot."""
         return {slot: SlotRange(one.first, one.next) for slot, one in sorted(self._manifests.items())}
 
     def lost(self, slot: int) -> list[Lost]:
@@ -219,7 +218,6 @@ def open_log(place: str | Path) -> Log:
 
 
 def check_there(disk: Disk) -> None:
-    """Raise OutputError if the disk contains no matched output."""
     if not disk.names(FOLDER):
         raise OutputError(f"no matched output: there is no folder {FOLDER} in it", file=str(disk))
 

@@ -63,7 +63,6 @@ class RowColumns:
 
     @property
     def subscriptions(self) -> int:
-        """The total number of subscription ids in the accumulated rows."""
         return len(self._subscriptions)
 
     def add(self, row: Row) -> None:
@@ -108,7 +107,6 @@ class RowColumns:
         self._clients.begins.append(len(self._clients.names))
 
     def table(self) -> pa.Table:
-        """Return all rows as a table of SCHEMA."""
         offset, epoch, publisher, instance, sequence, published, accepted, released = self._plain
         rows = len(offset)
         arrays = [
@@ -146,7 +144,6 @@ def _bits(values: Any) -> bytes:
 
 
 def flags(values: Any) -> pa.Array:
-    """Build an Arrow array of booleans."""
     return pa.Array.from_buffers(pa.bool_(), len(values), [None, pa.py_buffer(_bits(values))])
 
 

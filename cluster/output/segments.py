@@ -45,7 +45,6 @@ def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
 
 
 def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
-    """Encode tables as one Parquet file, and return its bytes and row count."""
     sink = pa.BufferOutputStream()
     rows = 0
     with pq.ParquetWriter(
@@ -96,7 +95,6 @@ class MemoryTaken:
         self._rows = self._bytes = 0
 
     def take(self, table: pa.Table) -> None:
-        """Add a table to the measurement."""
         for first in range(0, len(table), STEP_ROWS):
             part = table.slice(first, STEP_ROWS)
             size = part.nbytes

@@ -171,7 +171,6 @@ class SlotWriter:
 
     @property
     def appended(self) -> int:
-        """The number of records appended so far."""
         return self._appended
 
     def sync(self) -> int:

@@ -245,7 +245,6 @@ def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator
 
 
 def _reason(error: Exception) -> str:
-    """Return an error's message without the file name, which the caller adds."""
     if isinstance(error, OutputError):
         return error.reason
     if isinstance(error, MemoryError):

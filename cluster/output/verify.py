@@ -48,7 +48,6 @@ class Verified(NamedTuple):
 
     @property
     def problems(self) -> list[Finding]:
-        """The findings that are problems, not just notes."""
         return [one for one in self.findings if one.problem]
 
 

@@ -77,7 +77,6 @@ _decoder = msgspec.msgpack.Decoder(Record)
 
 
 def encode_record(record: Record) -> bytes:
-    """Encode a record with its header and checksum."""
     body = _encoder.encode(record)
     size = len(body)
     return _HEAD.pack(MAGIC, size, zlib.crc32(body, size)) + body
@@ -150,7 +149,6 @@ def _record_at(data: bytes, position: int) -> Place | None:
 
 
 def file_name(kind: str, term: int, number: int) -> str:
-    """Return the file name for a `kind` of file: wal, names or marks."""
     return f"{kind}-{term:010d}-{number:010d}"
 
 

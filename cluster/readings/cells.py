@@ -104,7 +104,6 @@ class Evidence:
         self._seen: set[str] = set()
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
-        """Count more cells of the column. `lines` has their line numbers."""
         new = set(cells) - self._seen
         if not new:
             return
@@ -216,7 +215,6 @@ class Column(dict[str, Value | Odd]):
         """The cached cells that are empty."""
 
     def trim_cache(self) -> None:
-        """Clear the cache if it has grown beyond its limit."""
         if len(self) > self._known or self._held > self._known * KNOWN_LENGTH:
             self._held = 0
             self._many = True

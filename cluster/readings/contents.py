@@ -170,7 +170,6 @@ class Blocks:
             pieces, length, skipping = [text[end:]], len(text) - end, False
 
     def _chunks(self) -> Iterator[bytes]:
-        """Yield the raw byte chunks, then b"" once to mark the end."""
         if self._first:
             yield self._first
         while chunk := _read(self._contents, BLOCK_BYTES):

@@ -80,7 +80,6 @@ class Station:
     altitude: int
 
     def attributes(self) -> Publication:
-        """Return the attributes that all publications of this station share."""
         return {
             "station": self.name,
             "station_id": self.number,
@@ -102,7 +101,6 @@ class _Columns:
     flags: Callable[[list[str]], tuple[str, ...]]
 
     def split(self, line: str) -> list[str]:
-        """Split a line into fields, dropping surplus empty fields at the end."""
         fields = next(csv.reader([line], delimiter=self.separator)) if '"' in line else line.split(self.separator)
         while len(fields) > self.count and not fields[-1].strip():
             fields.pop()

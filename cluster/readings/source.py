@@ -79,7 +79,6 @@ class ReadingsReport:
     """One warning for each kind of data that was published differently than the file suggests."""
 
     def trouble(self, file: str, line: int, reason: str, *, unused_row: bool = False, fault: bool = True) -> None:
-        """Record a part of a file that could not be published."""
         self.trouble_count += 1
         self.faults += fault
         self.unused_rows += unused_row
@@ -126,7 +125,6 @@ def open_binary(path: Path) -> tuple[IO[bytes], IO[bytes]]:
 
 
 def size_bytes(path: Path) -> int:
-    """Return a file's size on disk in bytes, at least 1."""
     try:
         return max(1, os.stat(path).st_size)
     except OSError as error:

@@ -73,7 +73,6 @@ class TableOptions:
     text: tuple[str, ...] = ()
     """Names of columns to read as text, even if they look numeric."""
     encoding: str | None = None
-    """A Python codec name."""
 
 
 @dataclass(slots=True)

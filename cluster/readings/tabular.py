@@ -83,7 +83,6 @@ class _Pass:
         self._names = [column.name for column in columns if column is not None]
 
     def publications(self) -> Iterator[Publication]:
-        """Yield a publication for each valid row."""
         report = self._report
         for rows, lines, trouble, at, damaged in read_rows(self._blocks, self._form.separator):
             self._progress.fraction = self._blocks.fraction

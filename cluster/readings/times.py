@@ -25,7 +25,6 @@ EARLIEST: Final = 315_532_800.0
 
 Order = str
 ORDERS: Final = ("day-first", "month-first")
-"""The possible orders of day and month in a date such as 02/03/2026."""
 
 _DATE = re.compile(
     r"(\d{1,4})\s*([./-])\s*(\d{1,2})\s*\2\s*(\d{1,4})"
@@ -105,7 +104,6 @@ class Times:
         return None if at is not None and at < EARLIEST <= self.last else at
 
     def add(self, value: Value) -> None:
-        """Update the statistics with one timestamp."""
         at = seconds_at(value, self.order)
         if at is None:
             self.unread += 1

@@ -23,7 +23,6 @@ COLUMNS = SCHEMA.append(pa.field(DATE, pa.date32(), nullable=False))
 
 
 def spark_schema(names: Sequence[str] | None = None) -> StructType:
-    """Return the Spark schema of the named columns in that order, or of all columns."""
     whole = from_arrow_schema(COLUMNS)
     if names is None:
         return whole

@@ -36,7 +36,6 @@ from cluster.language.tree import (
 )
 
 COLUMNS = ("numbers", "integers", "strings", "flags", "nulls")
-"""The columns that evaluation needs."""
 
 Rows = npt.NDArray[np.int64]
 Truth = npt.NDArray[np.bool_]
@@ -129,7 +128,6 @@ class _Batch:
         return Kleene(np.zeros(count, np.bool_), np.zeros(count, np.bool_))
 
     def _one(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
-        """Evaluate a predicate on one attribute."""
         assert not isinstance(predicate, WithinBox | NearPoint)
         name = predicate.attribute
         found = self._nothing()
@@ -183,7 +181,6 @@ class _Batch:
         return doubles
 
     def attribute(self, name: str) -> _Attribute:
-        """Return an attribute's rows and values by type, cached per batch."""
         if name not in self.attributes:
             self.attributes[name] = self._attribute(name)
         return self.attributes[name]

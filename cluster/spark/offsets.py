@@ -50,10 +50,8 @@ def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
 
 
 def to_json(offsets: Offsets) -> dict[str, int]:
-    """Convert offsets to the JSON form stored in Spark's checkpoint."""
     return {str(slot): offset for slot, offset in sorted(offsets.items())}
 
 
 def from_json(offsets: Mapping[str, int]) -> Offsets:
-    """Convert offsets from the JSON form stored in Spark's checkpoint."""
     return {int(slot): offset for slot, offset in offsets.items()}

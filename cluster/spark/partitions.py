@@ -28,7 +28,6 @@ BYTES_MIN, BYTES_MAX = 2 * 2**20, 16 * 2**20
 """Bounds on the compressed size of the segments that one Spark task reads."""
 
 BATCH_ROWS = 16_384
-"""Maximum rows per Arrow batch sent to Spark."""
 
 _log = logging.getLogger(__name__)
 

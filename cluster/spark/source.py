@@ -46,16 +46,13 @@ class MatchedOutput(DataSource):
 
     @classmethod
     def name(cls) -> str:
-        """Return the name to pass to `spark.read.format`."""
         return "kittiwake"
 
     @cached_property
     def checked(self) -> Options:
-        """The parsed and validated data source options."""
         return read_options(self.options)
 
     def schema(self) -> StructType:
-        """Return the schema of the columns selected by the `columns` option, by default all."""
         return spark_schema(self.checked.columns)
 
     def reader(self, schema: StructType) -> DataSourceReader:
@@ -79,7 +76,6 @@ class BatchReader(DataSourceReader):
         return [one for one in filters if not pruning.is_exact(one)]
 
     def partitions(self) -> Sequence[InputPartition]:
-        """Group the segments that the filters do not rule out into input partitions."""
         log = open_sealed(self._options.path)
         for slot in log.slots():
             check_lost(self._options, log, slot, 0, log.slots()[slot].next)
@@ -105,11 +101,9 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return {**self.__dict__, "_log": None}
 
     def initialOffset(self) -> dict[str, int]:
-        """Return the starting offsets of a query that has no checkpoint."""
         return offsets.to_json(offsets.starting(self._options.starting_offsets, self._refreshed().slots()))
 
     def getDefaultReadLimit(self) -> ReadLimit:
-        """Return the read limit set by the maxOffsetsPerTrigger option."""
         rows_max = self._options.max_offsets_per_trigger
         return ReadAllAvailable() if rows_max is None else ReadMaxRows(rows_max)
 
@@ -118,7 +112,6 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         self._target = self._ends()
 
     def latestOffset(self, start: dict[str, int], limit: ReadLimit) -> dict[str, int]:
-        """Return the end offsets of the next micro-batch."""
         begin = offsets.from_json(start)
         ends = self._ends()
         if self._target is not None:
@@ -137,7 +130,6 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return offsets.to_json(offsets.advance(begin, ends, rows_max))
 
     def reportLatestOffset(self) -> dict[str, int]:
-        """Return the log's end offsets, for Spark's progress reports."""
         return offsets.to_json(self._ends())
 
     def partitions(self, start: dict[str, int], end: dict[str, int]) -> Sequence[InputPartition]:
@@ -174,7 +166,6 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return {slot: one.next for slot, one in self._refreshed().slots().items()}
 
     def _refreshed(self) -> Log:
-        """Return the log, refreshed to its latest committed state."""
         if self._log is None:
             self._log = open_sealed(self._options.path)
         else:

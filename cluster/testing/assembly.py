@@ -77,13 +77,11 @@ class CoordinatorDisk:
         self._entries: dict[int, bytes] = {}
 
     def write(self, persist: Persist) -> None:
-        """Save the coordinator's state, and the history entry if there is one."""
         self._memory = persist.memory
         if persist.entry is not None:
             self._entries[persist.entry[0]] = persist.entry[1]
 
     def read(self) -> tuple[CoordinatorMemory | None, list[Operation]]:
-        """Return the coordinator's saved state and its history of operations."""
         memory = None if self._memory is None else decode_memory(self._memory)
         return memory, [decode_operation(self._entries[number]) for number in sorted(self._entries)]
 
@@ -117,9 +115,7 @@ class Assembly:
         self._linked: dict[tuple[Peer, Peer], int] = {}  # (peer, other) -> the incarnation of other that it knows
         self._gone: set[tuple[Peer, Peer]] = set()  # (peer, other): peer has disconnected from other
         self.starter: Callable[[Peer, int], None] = self.spawn
-        """Performs Spawn instructions."""
         self.stopper: Callable[[Peer, int], None] = self.stop
-        """Performs Stop and Kill instructions."""
         self.checker: Callable[[Any], Any] = lambda check: check.run() if isinstance(check, PasswordCheck) else None
         """Runs a login check synchronously. The default checks passwords and queries no user directory."""
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
@@ -127,7 +123,6 @@ class Assembly:
         self._perform_all(COORDINATOR_PEER, self.coordinator.start())
 
     def feed(self, peer: Peer, event: Event) -> None:
-        """Pass an event to a peer's state machine, and perform the resulting instructions."""
         handler = self.coordinator if peer == COORDINATOR_PEER else self.roles.get(peer)
         if handler is None:
             return  # the peer has stopped
@@ -179,7 +174,6 @@ class Assembly:
             self.feed(peer, Stored(upto))
 
     def connection_points(self) -> list[Peer]:
-        """Return the connection points, ordered by slot."""
         return sorted(peer for peer in self.roles if peer.layer == CONNECTION_POINT)
 
     def spawn(self, peer: Peer, incarnation: int) -> None:
@@ -237,7 +231,6 @@ class Assembly:
             self.perform(peer, instruction)
 
     def perform(self, peer: Peer, instruction: Instruction) -> None:
-        """Perform one instruction of a peer's state machine."""
         match instruction:
             case Send(receiver, message):
                 self._put(peer, receiver, message)

@@ -156,7 +156,6 @@ class LocalCluster:
         return number
 
     def _resolve(self, address: str, certified: str) -> Connector:
-        """Return a connector for the connection point with this in-process address."""
         peer = Peer(CONNECTION_POINT, int(address.rpartition(":")[2]))
 
         async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
@@ -180,7 +179,6 @@ class LocalCluster:
         return answer
 
     def _stop(self, peer: Peer, incarnation: int) -> None:
-        """Stop a slice and close its client connections."""
         self._assembly.stop(peer, incarnation)
         if peer not in self._assembly.roles:
             for key in [key for key in self._sockets if key[0] == peer]:
@@ -207,13 +205,11 @@ class LocalCluster:
         return transport
 
     def client_wrote(self, transport: _Transport, data: bytes) -> None:
-        """Pass bytes from a client to its connection point."""
         if not self._closed:
             self._assembly.feed(transport.peer, ClientBytes(transport.number, data, time.time_ns() // 1000))
             self._schedule()
 
     def client_left(self, transport: _Transport) -> None:
-        """Report to the connection point that a client has closed its connection."""
         if self._sockets.pop((transport.peer, transport.number), None) is not None and not self._closed:
             self._assembly.feed(transport.peer, ClientClosed(transport.number))
             self._schedule()
@@ -271,7 +267,6 @@ class _Transport(asyncio.Transport):
         self.number = number
 
     def write(self, data: Any) -> None:
-        """Pass the bytes to the cluster immediately."""
         if not self._closing:
             self._cluster.client_wrote(self, bytes(data))
 
@@ -287,7 +282,6 @@ class _Transport(asyncio.Transport):
         return self._closing
 
     def close(self) -> None:
-        """Close the connection and notify both sides."""
         if not self._closing:
             self._closing = True
             self._cluster.client_left(self)

@@ -22,7 +22,6 @@ class SlotRows:
     rows: list[MatchedRow] = field(default_factory=list)
     """A row's index is its offset."""
     names: dict[int, str] = field(default_factory=dict)
-    """Client ids by client key."""
     marks: WrittenMarks = field(default_factory=WrittenMarks)
     appended: int = 0
     """The number of the current writer's last append."""
@@ -33,7 +32,6 @@ class SlotRows:
     full: bool = False
     """Set this to simulate a full disk."""
     durable: int = 0
-    """The number of rows that are durable."""
 
     def append(self, asked: AppendOutput) -> bool:
         """Append rows to the log. Return False if the disk is full."""
@@ -69,7 +67,6 @@ class MatchedDisk:
         self.slots: dict[int, SlotRows] = {}
 
     def slot(self, number: int) -> SlotRows:
-        """Return a slot's log, creating it if necessary."""
         return self.slots.setdefault(number, SlotRows())
 
     def marks(self) -> WrittenMarks:
@@ -80,7 +77,6 @@ class MatchedDisk:
         return marks
 
     def all_rows(self) -> Iterable[tuple[int, int, MatchedRow]]:
-        """Yield (slot, offset, row) for every row."""
         for number, slot in sorted(self.slots.items()):
             for offset, row in enumerate(slot.rows):
                 yield number, offset, row

@@ -53,7 +53,6 @@ class SessionDisk:
 
     def __init__(self) -> None:
         self.dead_letters: list[bytes] = []
-        """The lines of the dead-letter file."""
         self._sessions: dict[int, _Rows] = {}
         self._took: dict[tuple[str, int], int] = {}
         self._valid: dict[tuple[str, int, int], SaveValid] = {}
@@ -66,12 +65,10 @@ class SessionDisk:
         self._waiting.append(portion)
 
     def asked(self) -> list[Write]:
-        """Return the queued writes in order."""
         return [write for portion in self._waiting for write in portion.writes]
 
     @property
     def waiting(self) -> int:
-        """The number of queued batches."""
         return len(self._waiting)
 
     def sync(self, count: int | None = None) -> int | None:

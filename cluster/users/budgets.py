@@ -48,7 +48,6 @@ class Bucket:
 
     @property
     def is_full(self) -> bool:
-        """Whether the bucket was full at the last call."""
         return self.left >= self._size
 
 
@@ -66,7 +65,6 @@ class PublishingBudget:
         self._bytes = None if limits.bytes_per_s is None else Bucket(limits.bytes_per_s, BURST_MS, now_ms)
 
     def publish(self, count: int, size: int, now_ms: int) -> None:
-        """Charge `count` publications with a total of `size` bytes."""
         if self._counts:
             self._publications.take(count, now_ms)
         if self._bytes is not None:
@@ -112,7 +110,6 @@ class FailedLogins:
         """Ordered by last failure, oldest first."""
 
     def may_try(self, user: str, address: str, now_ms: int) -> bool:
-        """Return whether this user may attempt another login from this address."""
         bucket = self._buckets.get((user, address))
         if bucket is None:
             return True
@@ -122,7 +119,6 @@ class FailedLogins:
         return left >= 1
 
     def failed(self, user: str, address: str, now_ms: int) -> None:
-        """Record a failed login."""
         bucket = self._buckets.pop((user, address), None) or Bucket(FAILURES, FAILURES_MS, now_ms)
         bucket.take(1, now_ms)
         self._buckets[user, address] = bucket

@@ -87,7 +87,6 @@ def certificates_in(text: str) -> str:
 
 
 def read_answer(status: int, body: bytes) -> DirectoryAnswer:
-    """Interpret the directory's HTTP response."""
     if status in REFUSALS:
         return DirectoryAnswer()
     if status != 200:

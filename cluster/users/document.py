@@ -76,7 +76,6 @@ class Limits(Settings, frozen=True, omit_defaults=True):
 
     @property
     def rates(self) -> tuple[int | None, int | None]:
-        """The publish rate limits, as (`publications_per_s`, `bytes_per_s`)."""
         return self.publications_per_s, self.bytes_per_s
 
 
@@ -142,12 +141,10 @@ class _File(Settings, frozen=True):
 
 
 encode = msgspec.msgpack.Encoder().encode
-"""Serialises a UsersDocument for the `Users` message."""
 _decoder = msgspec.msgpack.Decoder(UsersDocument)
 
 
 def decode(data: bytes) -> UsersDocument:
-    """Deserialise the document in a `Users` message."""
     return _decoder.decode(data)
 
 
@@ -168,7 +165,6 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
     """Parse and validate the text of a users file.
 
     Args:
-        source: The file name to use in error messages.
         folder: The directory against which paths in the file are resolved.
 
     Raises:
@@ -245,7 +241,6 @@ def _with_file(
 
 
 def _check(settings: Section, check: Callable[[Section], object], lines: Lines, section: str) -> None:
-    """Run `check` on a section, and prefix any ConfigError with the file, line and section."""
     try:
         check(settings)
     except ConfigError as error:
@@ -318,6 +313,5 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
 
 
 def _located(lines: Lines, path: Places, what: str) -> str:
-    """Prefix an error message with its location: `users.yaml:7: users.maria.secrets[0]: ...`."""
     key = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
     return f"{lines.source}:{lines.line(path)}: {key}: {what}"

@@ -30,7 +30,6 @@ roles:
   # district-3: {publish: none, receive: district == 3 and public == true}
 users:
 """
-"""The initial contents of a new users file."""
 
 PLAIN: Final = re.compile("[A-Za-z_][A-Za-z0-9_.-]*")
 """Matches strings that need no quotes in YAML, unless they are in WORDS."""
@@ -138,7 +137,6 @@ def _first_user(text: str, root: Any, former: Any, line: str) -> str:
 
 
 def _inserted(text: str, node: Any, line: str) -> str:
-    """Append a `key: value` entry to a non-empty mapping."""
     end = _end(node.value[-1][1])
     if node.flow_style:
         return f"{text[:end]}, {line}{text[end:]}"
@@ -228,7 +226,6 @@ def _plain(node: Any) -> Parsed:
 
 
 def _flow(value: Any) -> str:
-    """Format a value as one line of flow-style YAML."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{_scalar(key)}: {_flow(one)}" for key, one in value.items()) + "}"
     if isinstance(value, list | tuple):
@@ -237,6 +234,5 @@ def _flow(value: Any) -> str:
 
 
 def _scalar(text: str) -> str:
-    """Format a string as a YAML scalar, with quotes only if necessary."""
     plain = PLAIN.fullmatch(text) is not None and text.lower() not in WORDS
     return text if plain else json.dumps(text, ensure_ascii=False)

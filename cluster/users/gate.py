@@ -57,7 +57,6 @@ class LoginRequest:
     client_id: str
     """An id that starts with "/" is prefixed with the user name."""
     address: str = ""
-    """The client's IP address."""
     certificate_name: str = ""
     """The name in the client's verified TLS certificate."""
 
@@ -346,7 +345,6 @@ class Gate:
 
 
 def owner_of(client_id: str) -> str:
-    """Return the name of the user who owns this client id."""
     return client_id.partition("/")[0]
 
 
@@ -377,7 +375,6 @@ def _terms_digest(document: UsersDocument, source: str) -> bytes:
 
 
 def _remember(memory: dict[Any, Any], key: object, value: object, most: int = REMEMBERED_MAX) -> None:
-    """Insert an entry into a bounded cache, evicting the oldest entry if the cache is full."""
     memory.pop(key, None)
     memory[key] = value
     if len(memory) > most:
@@ -389,6 +386,5 @@ def _same(one: Role | None, other: Role | None) -> bool:
 
 
 def _secrets(user: User, now_ms: int) -> tuple[StoredSecret, ...]:
-    """Return the user's unexpired secrets."""
     secrets = map(parse_secret, user.secrets)
     return tuple(secret for secret in secrets if secret.until_ms is None or now_ms < secret.until_ms)

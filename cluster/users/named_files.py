@@ -26,4 +26,3 @@ class NamedFiles:
     paths: list[str] = field(default_factory=list)
     """All referenced paths, including missing ones."""
     damage: list[str] = field(default_factory=list)
-    """An error message for each damaged file."""

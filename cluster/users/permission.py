@@ -57,7 +57,6 @@ class Permission:
     )
 
     def __init__(self, user: str, role: str, given: Role) -> None:
-        """Apply the already validated role `given` to the user."""
         self.user = user
         self.role = role
         self.limits = given.limits
@@ -74,7 +73,6 @@ class Permission:
         self.unrestricted_publish = publish == EVERYWHERE and not values
 
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
-        """Return the cluster's filter limits, lowered to those of the role."""
         if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
             return msgspec.structs.replace(limits, conjunctions=self.limits.conjunctions)
         return limits
@@ -110,7 +108,6 @@ class Permission:
         return form
 
     def admits(self, payload: bytes) -> bool:
-        """Return whether the user may receive this encoded publication."""
         if self.unrestricted_receive:
             return True
         try:
@@ -130,11 +127,9 @@ class Permission:
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
     def may_define(self, name: str) -> bool:
-        """Return whether the user may define, replace and remove the condition with this name."""
         return self.defines == ALL or (self.defines == "own" and name.startswith(f"{self.user}/"))
 
     def check_defines(self, name: str) -> None:
-        """Raise RefusedError unless the user may define the condition with this name."""
         if not self.may_define(name):
             which = f"only conditions named '{self.user}/...'" if self.defines == "own" else "no conditions"
             raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)

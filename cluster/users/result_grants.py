@@ -74,7 +74,6 @@ class ResultGrants:
         self.form: NormalForm = tuple(form)
 
     def covers(self, definition: Definition) -> bool:
-        """Return whether the role can be granted any results of this condition."""
         if definition.receives == self._receives:
             return True
         per = per_attributes(definition)

@@ -69,5 +69,4 @@ def filled(tree: Tree, user: str) -> Tree:
 
 
 def filled_value(value: T, user: str) -> T:
-    """Replace `{user}` in a string. Return other values unchanged."""
     return value.replace(USER, user) if isinstance(value, str) else value  # type: ignore[return-value]

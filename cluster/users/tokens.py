@@ -54,7 +54,6 @@ class TokenHolder(NamedTuple):
     roles: tuple[str, ...]
     """The role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim."""
     ends_ms: int
-    """The expiry time in Unix milliseconds."""
 
 
 class TokenError(Exception):
@@ -84,7 +83,6 @@ class TokenValidator:
             raise DamagedFileError(f"keys: none of them is a public key for {' or '.join(settings.algorithms)}")
 
     def _usable(self, text: str) -> list[Any]:
-        """Return the usable signing keys of a JWKS, with one entry per key and algorithm."""
         try:
             entries = json.loads(text)["keys"]
         except (ValueError, KeyError, TypeError, RecursionError):

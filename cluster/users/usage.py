@@ -17,7 +17,6 @@ class Usage(msgspec.Struct):
     filter_bytes: int = 0
 
     def add(self, other: Usage) -> None:
-        """Add the usage of more clients of the same user."""
         self.connections += other.connections
         self.subscriptions += other.subscriptions
         self.publications_per_s += other.publications_per_s

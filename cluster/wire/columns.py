@@ -29,17 +29,14 @@ MASK_PAGE = 4096
 
 
 def u16(data: bytes) -> Column:
-    """Return the bytes as a read-only uint16 column."""
     return np.frombuffer(data, U16)
 
 
 def u32(data: bytes) -> Column:
-    """Return the bytes as a read-only uint32 column."""
     return np.frombuffer(data, U32)
 
 
 def u64(data: bytes) -> Column:
-    """Return the bytes as a read-only uint64 column."""
     return np.frombuffer(data, U64)
 
 
@@ -95,17 +92,14 @@ assert array(UINT64).itemsize == 8, "a column of uint64 is an array of unsigned 
 
 
 def unpack(kind: str, data: bytes) -> list[int]:
-    """Unpack a column of type UINT32 or UINT64 into a list."""
     return array(kind, data).tolist()
 
 
 def pack(kind: str, numbers: Iterable[int]) -> bytes:
-    """Pack integers into a column of type UINT32 or UINT64."""
     return array(kind, numbers).tobytes()
 
 
 def cut(payload: bytes, lengths: list[int]) -> list[bytes]:
-    """Split the payload into consecutive slices of the given lengths."""
     if len(lengths) == 1:
         return [payload[: lengths[0]]]
     return list(map(BytesIO(payload).read, lengths))  # twice as fast as slicing

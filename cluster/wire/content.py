@@ -56,7 +56,6 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def has_properties(self) -> bool:
-        """Whether any MQTT property is set."""
         others = (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
         return bool(self.user_property) or others != (None, None, None, None, None)
 

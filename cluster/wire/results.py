@@ -14,7 +14,6 @@ from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
 SHARED_PREFIX: Final = "shared:"
-"""The name prefix reserved for shared rules."""
 HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
@@ -31,7 +30,6 @@ PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
 """The kinds of result that report the loss of a condition's state and contain no data from readings."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
-"""Prefix of the replacing keys of condition results."""
 
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)

@@ -76,7 +76,6 @@ class Ranges:
             self._last.insert(place, number)
 
     def add_range(self, first: int, last: int) -> None:
-        """Add the integers from `first` to `last`, merging with existing ranges."""
         low = bisect_left(self._last, first - 1)
         high = bisect_right(self._first, last + 1)
         if low < high:
@@ -92,7 +91,6 @@ class Ranges:
             self._first[0] = upto + 1
 
     def check(self) -> None:
-        """Assert that the ranges are sorted and neither overlap nor touch."""
         for place, (first, last) in enumerate(zip(self._first, self._last, strict=True)):
             assert first <= last, f"a range from {first} to {last}"
             assert place == 0 or self._last[place - 1] < first - 1, f"{first} touches the range before it"

@@ -61,7 +61,6 @@ class Access:
         self._hashing = asyncio.Lock()
 
     async def gate(self) -> Gate:
-        """Return the Gate with the cluster's current users."""
         return await self._users.gate()
 
     async def admit(self, token: str) -> OperatorLogin | None:
@@ -106,7 +105,6 @@ class Access:
         return token
 
     def log_out(self, token: str) -> None:
-        """Invalidate a login token, if it exists."""
         self._logins.pop(token, None)
 
     async def _validate(self, gate: Gate, request: LoginRequest) -> LoggedIn:

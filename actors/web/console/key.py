@@ -22,7 +22,6 @@ def new_key(config: Config) -> str:
 
 
 def read_key(config: Config) -> str | None:
-    """Return the current console key, or None if there is none."""
     try:
         return (config.directory / KEY_FILE).read_text(encoding="ascii").strip() or None
     except (OSError, UnicodeError):

@@ -47,7 +47,6 @@ class LoadSample(NamedTuple):
 
 
 def sample_of(status: Document | None, at_s: float) -> LoadSample:
-    """Extract a LoadSample from a status document."""
     if status is None:
         return LoadSample(at_s, None, None, Counter(), {}, Counter(), {})
     layers = status["measures"]["layers"]

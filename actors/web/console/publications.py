@@ -114,7 +114,6 @@ async def _read(log: Log, slot: int, offsets: range) -> list[SeenPublication]:
 
 
 def _text(value: Value) -> str:
-    """Format a value as a filter literal, truncating long strings."""
     if isinstance(value, str) and len(value) > VALUE_CHARACTERS:
         return literal_text(value[:VALUE_CHARACTERS]) + "…"
     return "null" if value is None else literal_text(value)

@@ -142,7 +142,6 @@ def _by_verdict(publication: SeenPublication, why: Document) -> Way:
 
 
 def _mismatch(why: Document) -> str:
-    """Return why the publication would not match now, or "" if it would."""
     if "subscriber" not in why:
         return "No client with this id is logged in."
     if why["subscriber"]["subscription"] is None:

@@ -62,18 +62,15 @@ class ClusterWatch:
             await asyncio.sleep(SAMPLE_S)
 
     async def status(self) -> Document:
-        """Return the coordinator's status document."""
         return await self._answers.get("status", self._admin().status, FRESH_S)
 
     async def cluster(self) -> Document:
-        """Return the data of the Cluster screen."""
         status, clients = await self.status(), None
         with contextlib.suppress(KittiwakeError):  # this screen must still work when a connection point hangs
             clients = await self._clients("", "waiting")
         return cluster_screen(status, clients, self._samples, time.time())
 
     async def size(self) -> Document:
-        """Return the data of the Size screen."""
         admin, status, explained = self._admin(), await self.status(), None
         operations = await self._answers.get("operations", admin.transitions, FRESH_S)
         try:
@@ -84,7 +81,6 @@ class ClusterWatch:
         return size_screen([*self._samples, sample_of(status, time.time())], explained, operations)
 
     async def clients(self, prefix: str, order: str) -> Document:
-        """Return the data of the Clients screen."""
         busiest = await self._answers.get("busiest", lambda: self._admin().busiest(10), FRESH_S)
         return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
 

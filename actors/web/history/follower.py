@@ -132,7 +132,6 @@ class History:
         self.filling = False
 
     def close(self) -> None:
-        """Stop the query thread."""
         self._reader.shutdown(cancel_futures=True)
 
     async def _step(self, output: Log, path: Path, permission: Permission) -> bool:

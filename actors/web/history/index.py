@@ -112,7 +112,6 @@ class HistoryIndex:
         self._execute_many = database.executemany
 
     def positions(self) -> dict[int, OutputPosition]:
-        """Return the read position of each output slot."""
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
     def advance(self, slot: int, position: OutputPosition) -> None:
@@ -151,7 +150,6 @@ class HistoryIndex:
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
 
     def newest_ms(self, series: int) -> int:
-        """Return the time of a series' newest reading."""
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:

@@ -27,7 +27,6 @@ class Picture:
         self.whole = False
         """Whether it is ready to be shown: its subscription has delivered all retained readings, or has failed."""
         self.refused = False
-        """Whether the cluster refused its subscription."""
         self.version = 0
         self.wanted_ms = now_ms
         """When it last had a viewer."""

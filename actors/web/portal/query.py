@@ -24,7 +24,6 @@ class Area(NamedTuple):
     east: float
 
     def check(self) -> None:
-        """Raise ValueError unless the coordinates are in range and in order."""
         if not (-90 <= self.south <= self.north <= 90 and -180 <= self.west <= self.east <= 180):
             raise ValueError("an area is south, west, north, east in degrees, with south <= north and west <= east")
 

@@ -123,7 +123,6 @@ class StationSeries:
         self._drop_old_hours()
 
     def row(self, needed: HoursNeeded) -> StationRow:
-        """Return the station's state for browsers."""
         time_s, value, latitude, longitude = self.newest
         last = _hour_of(time_s)
         means = self._mean(last, 8, needed), self._mean(last, 24, needed)

@@ -11,7 +11,6 @@ from actors.web.portal.series import HoursNeeded, Measurement, StationRow, Stati
 STATIONS_MAX = 5_000
 """Maximum stations per quantity. Beyond it, the least recently updated station is evicted."""
 NAME_CHARACTERS_MAX = 256
-"""Stations with longer names are not shown."""
 
 
 class Stations:
@@ -44,7 +43,6 @@ class Stations:
             series.fill(readings)
 
     def clear(self) -> None:
-        """Remove all stations."""
         self.series.clear()
         self._touched = dict.fromkeys(self.rows)
         self._clock, self.crowded = CityClock(self.series), False

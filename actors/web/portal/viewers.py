@@ -78,7 +78,6 @@ class Portal:
         return viewer
 
     def leave(self, viewer: Viewer) -> None:
-        """Remove a viewer whose socket has closed."""
         self._viewers.remove(viewer)
         self._addresses[viewer.address] -= 1
         if not self._addresses[viewer.address]:
@@ -109,7 +108,6 @@ class Portal:
         self._completed[picture] = refused
 
     def clear_readings(self) -> None:
-        """Remove all stations from all pictures."""
         for quantity, stations in self.city.items():
             stations.clear()
             removed = stations.take_changes()
@@ -119,7 +117,6 @@ class Portal:
                     picture.resend()
 
     def set_status(self, status: Mapping[str, object]) -> None:
-        """Set the status that is sent to every viewer."""
         self._status = msgspec.json.encode({"status": status})
 
     def refresh(self, now_ms: int) -> list[Viewer]:

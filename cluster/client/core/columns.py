@@ -27,7 +27,6 @@ class ReceivedNotification(NamedTuple):
 
     @property
     def key(self) -> Key:
-        """The publication's identity: (publisher, instance, sequence)."""
         return (*self.run[:2], self.sequence)
 
 

@@ -77,9 +77,7 @@ class Delivery:
         self.report_at = self._step
         """A consumption report is due when `taken` reaches this value."""
         self.dropped: Counter[str] = Counter()
-        """The number of dropped notifications, by reason."""
         self.duplicates = 0
-        """The number of duplicate notifications that were skipped."""
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
         self.wide: Inbox | None = None
         self._served: dict[int, Served] = {}
@@ -105,7 +103,6 @@ class Delivery:
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
         """Maps encoded subscription numbers to (ids, target inboxes, number of those inboxes that use credit)."""
         self.set_aside_any = False
-        """Whether any inbox is set aside."""
         self._heavy = False
         self._received_before = 0
         """The value of `received` at the last call of `weigh`."""
@@ -166,7 +163,6 @@ class Delivery:
         self._detached = [other for other in self._detached if other.queue]
 
     def inbox_of(self, number: int) -> Inbox | None:
-        """Return the subscription's inbox, or None if it is closed locally."""
         return self._inboxes.get(number)
 
     def awaits_valid(self, number: int) -> bool:
@@ -280,7 +276,6 @@ class Delivery:
         return self.taken
 
     def mark_reported(self) -> None:
-        """Record that the current consumed count has been reported."""
         self.reported = self.taken
         self.report_at = self.taken + self._step
 
@@ -332,7 +327,6 @@ class Delivery:
     # Incoming frames
 
     def drop(self, frame: Dropped) -> None:
-        """Count the notifications that the broker reports as dropped."""
         if self.positions is not None:
             self.positions.gone(struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions))
         if not frame.notifications:

@@ -26,7 +26,6 @@ class Inbox:
         idle: The number of inspections for which `head` has not changed.
         was_read: Whether an inspection has ever seen the stream make progress.
         overflows: Whether the stream was idle for `patience` inspections, and now drops regardless of its policy.
-        warned: Whether a warning about the unread stream was logged.
         failure: Why the broker ended one of the stream's subscriptions, or None.
     """
 
@@ -65,7 +64,6 @@ class Inbox:
 
     @property
     def lossy(self) -> bool:
-        """Whether the policy allows notifications to be dropped."""
         return self.policy not in (BLOCK, DISCONNECT)
 
     def shed(self, most: int, totals: Counter[str]) -> None:

@@ -216,5 +216,4 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
 
 def decode_numbers(data: bytes) -> tuple[int, ...]:
-    """Decode a uint32 column into a sorted tuple."""
     return tuple(sorted(struct.unpack(f"<{len(data) // 4}I", data)))

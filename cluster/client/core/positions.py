@@ -55,11 +55,9 @@ class Positions:
 
     @property
     def outstanding(self) -> int:
-        """The number of received, unacknowledged notifications."""
         return len(self._outstanding)
 
     def unsettled(self) -> list[int]:
-        """Return the positions of the received, unacknowledged notifications."""
         return list(self._outstanding)
 
     @property
@@ -192,7 +190,6 @@ class Positions:
         return frames
 
     def check(self) -> None:
-        """Assert all invariants. This is slow and meant for tests."""
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.queued == list(self._outstanding.values()).count("queued")
         assert all(one <= self._highest for one in self._above)

@@ -142,7 +142,6 @@ class ClientProtocol:
         self.former: FormerSession | None = None
         """During a migration, the session at the old connection point."""
         self.byes: Counter[str] = Counter()
-        """The number of Bye frames received, by code."""
         self.asked: list[str] = []
         """The addresses of a second migration that was requested while the first was still in progress."""
 
@@ -313,7 +312,6 @@ class ClientProtocol:
             raise CodecError(f"{type(frame).__name__} was not expected")
 
     def _bye(self, bye: Bye) -> Ended:
-        """Handle Bye: decide whether to reconnect, and add a hint to the reason where one helps."""
         reason, again = bye.reason, bye.code in RECONNECT_CODES
         if bye.code == "expired":
             again = self._renews_password
@@ -394,7 +392,6 @@ class ClientProtocol:
 
     @property
     def sets_aside(self) -> bool:
-        """Whether the client is connected to a broker that supports SetAside."""
         return self.state == "open" and self.welcome is not None and self.welcome.sets_aside
 
     def read_again(self, inbox: Inbox) -> None:

@@ -140,7 +140,6 @@ class Publishing:
         self.acknowledged = first_sequence - 1
         """All publications up to this sequence number are acknowledged. Always below `next_sequence`."""
         self.rejected_count = 0
-        """The total number of publications that the cluster rejected."""
         self.not_kept_count = 0
         """The total number of publications that the cluster matched but did not retain."""
         self._connected = False
@@ -157,7 +156,6 @@ class Publishing:
 
     @property
     def unacknowledged(self) -> int:
-        """The number of admitted, unacknowledged publications."""
         return self.next_sequence - 1 - self.acknowledged
 
     @property
@@ -173,7 +171,6 @@ class Publishing:
     # Calls from the application
 
     def offer(self, offer: Offer) -> bool:
-        """Queue the offer; return whether it was admitted at once."""
         if not self._offers and self._fits_window(offer):
             self._admit(offer)
             return True
@@ -275,7 +272,6 @@ class Publishing:
         return lost
 
     def check(self) -> None:
-        """Assert all invariants. This is slow and meant for tests."""
         chunks = [*self._sent, *self._waiting]
         assert all(chunk.count > 0 for chunk in chunks)
         assert all(chunk.size == sum(map(len, chunk.packed[chunk.start :])) for chunk in chunks)

@@ -131,7 +131,6 @@ class Requests:
         self._pending: dict[int, Request] = {}
         """Unanswered requests by id, in the order in which they were made."""
         self._restoring: set[int] = set()
-        """The ids of the pending restore requests."""
         self._to_restore: deque[int] = deque()
         """The numbers of subscriptions whose restore request has not been sent yet."""
         self.context: dict[str, ContextValue] = {}
@@ -144,16 +143,13 @@ class Requests:
 
     @property
     def restoring(self) -> bool:
-        """Whether subscriptions are still being restored on the new connection."""
         return bool(self._restoring or self._to_restore)
 
     def closable(self, number: int) -> bool:
-        """Return whether the subscription exists and is not already closing."""
         entry = self._entries.get(number)
         return entry is not None and not entry.closing
 
     def filter_of(self, number: int) -> str:
-        """Return a subscription's last confirmed filter, or "" if it has none."""
         entry = self._entries.get(number)
         return "" if entry is None else entry.filter or ""
 
@@ -195,11 +191,9 @@ class Requests:
         return self._request("open", number, filter, policy, settled)
 
     def update(self, number: int, filter: str, settled: Callable[[Request], None] | None = None) -> Request:
-        """Request a new filter for an open subscription."""
         return self._request("update", number, filter, self._entries[number].policy, settled)
 
     def close(self, number: int, settled: Callable[[Request], None] | None = None) -> Request:
-        """Request that an open or opening subscription be closed."""
         entry = self._entries[number]
         assert not entry.closing, f"subscription {number} is closed twice"
         entry.closing = True
@@ -366,7 +360,6 @@ class Requests:
         return lost
 
     def check(self) -> None:
-        """Assert all invariants. This is slow and meant for tests."""
         assert all(request.id == id for id, request in self._pending.items())
         about = (
             one for one in self._pending.values() if one.number != NO_NUMBER and one.kind not in ("judge", "tell again")
@@ -427,7 +420,6 @@ class Requests:
 
 
 def refusal(frame: Refused) -> KittiwakeError:
-    """Convert a Refused frame to the corresponding exception."""
     if frame.code == FilterError.code:
         return FilterError(frame.reason, position=frame.position, limit=frame.limit)
     if frame.code == PolicyError.code:

@@ -46,7 +46,6 @@ class DeliveryProgress:
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self.window = 0
-        """The client's receive window; 0 without a connection."""
         self.is_open = False
         """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
@@ -96,11 +95,9 @@ class DeliveryProgress:
 
     @property
     def has_credit(self) -> bool:
-        """Whether the window and the byte limit allow another notification."""
         return self._used < self.window and (not self.flight or self._used_bytes < self._flow.flight_bytes)
 
     def next(self) -> OwedNotification | None:
-        """Return the next notification to send, or None if there is none."""
         while self.ready and self.ready[0] not in self._queue.entries:
             self.ready.popleft()
         return self._queue.entries[self.ready[0]] if self.ready else None
@@ -223,7 +220,6 @@ class DeliveryProgress:
         self.ready.extendleft(sorted(freed.refused, reverse=True))
 
     def check(self) -> None:
-        """Assert that the delivery state is consistent with the queue; for tests."""
         queue = self._queue
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)

@@ -88,7 +88,6 @@ class DurableSessions:
         """The sessions, by number, that may have refused notifications waiting for a retry."""
 
     def restore(self, recovered: Recovered) -> None:
-        """Restore the sessions that an earlier incarnation of this slot saved to disk."""
         for publisher, instance, sequence in recovered.took:
             self._watermarks.raise_to((publisher, instance), sequence)
         for durable in self._resident_sessions.restore(recovered):
@@ -265,7 +264,6 @@ class DurableSessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
     def tick(self) -> None:
-        """Retry refused notifications that are due, and end expired sessions."""
         for number, durable in list(self._retrying.items()):
             durable.retry_due(self._clock.now_ms)
             if not durable.has_delayed:

@@ -31,7 +31,6 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
 
 
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
-"""Decode the notifications of a segment, in position order."""
 
 
 @dataclass(slots=True)
@@ -64,7 +63,6 @@ class OwedNotification:
         )
 
     def to_store(self, *, again: bool = False) -> StoredNotification:
-        """Return the notification's on-disk form."""
         return StoredNotification(
             self.run, self.sequence, self.numbers, self.payload, self.given, again, self.facts, self.told_under
         )

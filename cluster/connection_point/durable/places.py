@@ -75,7 +75,6 @@ class Places:
         return min(closed, default=self._queue.next)
 
     def open(self, number: int, initial: Initial) -> None:
-        """Reserve positions for a new subscription at the end of the queue."""
         assert number not in self._places, f"subscription {number} is served already"
         first = self._queue.reserve(RESERVED)
         self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
@@ -157,5 +156,4 @@ class Places:
         return [(place.next, place.last) for place in self._places.values() if place.next <= place.last]
 
     def check(self) -> None:
-        """Assert the invariants; for tests."""
         assert list(self.serving) == list(self._places)

@@ -35,7 +35,6 @@ class UnsettledQueue:
         """The notifications in ascending position order."""
         self.bytes = 0
         self.next = 1
-        """The next position to assign."""
         self.stored = 0
         """All positions up to this one are on disk, except those in `unstored`."""
         self.unstored: set[int] = set()
@@ -54,7 +53,6 @@ class UnsettledQueue:
     # Adding and removing ----------------------------------------------------------------------------------------------
 
     def push(self, entry: OwedNotification) -> OwedNotification:
-        """Append a notification at the next position."""
         entry.position = self.next
         self.next += 1
         self.add(entry)
@@ -210,7 +208,6 @@ class UnsettledQueue:
         return own
 
     def check(self) -> None:
-        """Assert all invariants. Slow; for tests."""
         assert self.bytes == sum(entry.size for entry in self.entries.values())
         assert list(self.entries) == sorted(self.entries), "positions ascend"
         assert not any(position in self.settled for position in self.entries)

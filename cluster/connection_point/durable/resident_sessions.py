@@ -70,11 +70,9 @@ class ResidentSessions:
         self._sessions[session.client_id] = self._arriving.pop(session.client_id)
 
     def find(self, client_id: str) -> DurableSession | None:
-        """Return the client's durable session, or None if it has none here."""
         return self._sessions.get(client_id)
 
     def open(self, number: int, client_id: str) -> DurableSession:
-        """Create a durable session."""
         assert client_id not in self._sessions, f"{client_id} has a session"
         assert not self.full, "more sessions than may be"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())

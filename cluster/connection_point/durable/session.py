@@ -196,11 +196,9 @@ class DurableSession(SessionQueue):
 
     @property
     def held_bytes(self) -> int:
-        """The total size of the unsettled notifications."""
         return self._queue.bytes + self._shelf.bytes
 
     def owes(self, position: int) -> bool:
-        """Return whether the notification at this position is still in the queue."""
         return position in self._queue.entries
 
     def take_counts(self) -> tuple[int, int]:
@@ -487,11 +485,9 @@ class DurableSession(SessionQueue):
 
     @property
     def has_delayed(self) -> bool:
-        """Whether any refused notification is waiting for its retry."""
         return bool(self._delivery_progress.delayed)
 
     def retry_due(self, now_ms: int) -> None:
-        """Redeliver the refused notifications whose retry delay has elapsed."""
         if self._delivery_progress.retry_due(now_ms):
             self.save()
 
@@ -658,7 +654,6 @@ class DurableSession(SessionQueue):
         self._journal.gone(self)
 
     def check(self) -> None:
-        """Assert all invariants. Slow; for tests."""
         queue, places = self._queue, self._places
         for part in (queue, places, self._delivery_progress, self._shelf):
             part.check()

@@ -62,7 +62,6 @@ class Shelf:
         return columns.pack(columns.UINT32, read), columns.pack(columns.UINT32, aside)
 
     def add(self, numbers: Iterable[int]) -> None:
-        """Set these subscriptions aside."""
         self._drop_closed()
         self.numbers.update(numbers)
 
@@ -145,7 +144,6 @@ class Shelf:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def gather(self) -> list[Write]:
-        """Return the writes that bring the shelf on disk up to date."""
         self._drop_closed()
         writes: list[Write] = []
         if self._gone:
@@ -179,7 +177,6 @@ class Shelf:
         self.again.clear()
 
     def check(self) -> None:
-        """Assert all invariants. Slow; for tests."""
         assert self.bytes == sum(entry.size for entry in self.entries.values())
         assert list(self.entries) == sorted(self.entries)
         assert self.again <= self.entries.keys()

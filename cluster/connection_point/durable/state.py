@@ -35,12 +35,10 @@ class SavedState(msgspec.Struct, array_like=True):
     arriving: tuple[int, int] | None = None
     frozen_to: int | None = None
     moved: bool = False
-    """Whether the session has its own watermarks (`marks.py`)."""
     aside: list[int] = []
     parted: bool = False
     """Whether a subscription was ever set aside, so that a crash can leave a notification on disk twice."""
     owned: bool = False
-    """A copy of `DurableSession.is_owned`."""
     receives: str | None = None
     mqtt: MqttState | None = None
     context: dict[str, bool | int | float | str] = {}

@@ -64,7 +64,6 @@ class UnreadSubscriptions:
         self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
-        """Drop the oldest shelved notifications until the shelf fits the quota."""
         self._shelf.trim(0, 0, self._lose)
 
     def _lose(self, entry: OwedNotification) -> None:

@@ -34,7 +34,6 @@ class SessionTotals:
             self._counted, self._counting = dict(self._counting), Counter()
 
     def gauges(self) -> dict[str, int]:
-        """Return the queued notifications of ordinary and of durable sessions, and the number of subscriptions."""
         return self._counted or _totals(self._sessions.values())
 
 

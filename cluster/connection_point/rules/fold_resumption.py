@@ -40,7 +40,6 @@ class FoldResumption:
         self._folds = folds
 
     def restore(self, recovered: Recovered) -> None:
-        """Restore the rules of the durable sessions that were recovered from disk."""
         self._folds.away_since_us = recovered.listening_us
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]

@@ -22,7 +22,6 @@ from cluster.folding.rows import Arrival
 from cluster.messages.ids import SESSION_MASK
 
 STATUS, BACKLOG = b"s", b"b"
-"""Key prefixes of the status and backlog records."""
 LISTENING_US = 5_000_000
 """Interval at which a heartbeat timestamp is persisted while there are durable rules.
 
@@ -82,7 +81,6 @@ class FoldStore:
             folded.recorder.read(own)
 
     def gather(self) -> tuple[list[Write], None]:
-        """Return the pending writes for the journal's current batch."""
         changed, self._changed = self._changed, {}
         writes: list[Write] = [write for write in map(_changes, changed) if write.removed or write.records]
         if self._listening_us != self._saved_us:

@@ -39,18 +39,15 @@ class Backlog:
         return self._budget.has_capacity
 
     def add(self, arrival: Arrival) -> None:
-        """Append a reading, and charge its size to the budget."""
         self.readings.append(arrival)
         self._budget.add(0, size_of(arrival))
 
     def trim(self) -> None:
-        """Evict the oldest readings until the backlog is within its budget."""
         while self.readings and not self.has_capacity:
             oldest = self._pop()
             self.dropped[oldest.publisher, oldest.instance] = oldest.sequence
 
     def take(self) -> list[Arrival]:
-        """Remove and return all buffered readings."""
         return [self._pop() for _ in range(len(self.readings))]
 
     def _pop(self) -> Arrival:
@@ -127,7 +124,6 @@ class FoldedSubscription(Generic[SessionT]):
     """The indexes of the backlog readings that are on disk."""
 
     def status(self) -> FoldStatus:
-        """Return the status to persist or migrate along with the rule state and the backlog."""
         initial = self.session.subscriptions.serving.get(self.number)
         live_from = {} if initial is None else initial.live_from
         return FoldStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from)
@@ -147,7 +143,6 @@ class FoldedSubscription(Generic[SessionT]):
         return MovedFold(self.status(), b"" if self.fold is None else self.fold.encoded(), list(self.backlog.readings))
 
     def end(self, failure: dict[str, Any] | None = None) -> None:
-        """Stop the rule, and release the memory of its state and backlog."""
         if self.fold is not None:
             self.fold.close()
         self.backlog.take()

@@ -389,7 +389,6 @@ class Folds:
                     self.store.changed(folded)
 
     def schedule(self, folded: FoldedSubscription[Session]) -> None:
-        """Schedule the subscription's next timer for `tick`."""
         if folded.fold is None:
             return
         due_us = folded.fold.due_us
@@ -409,7 +408,6 @@ class Folds:
         self._table.touched[session.key & SESSION_MASK] = session
 
     def _chunk(self, number: int, results: list[RuleResult], *, initial: bool = False) -> Chunk:
-        """Encode a rule's results as a chunk of notifications."""
         self._counters["told"] += len(results)
         runs: dict[tuple[str, int, int], int] = {}
         run, sequences, payloads, facts = [], [], [], []

@@ -70,7 +70,6 @@ class ChangeReplay:
 
     @property
     def done(self) -> bool:
-        """Whether all changes have been resent and confirmed."""
         return self._changes is None and not self._unanswered
 
     @property
@@ -80,7 +79,6 @@ class ChangeReplay:
         return self._changes is not None and has_capacity
 
     def answered(self, change: int) -> None:
-        """Record that the matchers have confirmed this change."""
         self._bytes -= self._unanswered.pop(change, 0)
 
     def step(self) -> dict[Peer, list[SubscriptionChange]]:

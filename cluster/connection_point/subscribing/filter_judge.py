@@ -86,7 +86,6 @@ class FilterJudge:
             self._ask()
 
     def receive_statistics(self, message: SeenLately) -> None:
-        """Cache the attribute statistics from the coordinator, and answer the waiting clients."""
         self._seen = _decode(message.seen)
         self._seen_ms, self._asked_ms = self._clock.now_ms, None
         self._answer()

@@ -29,7 +29,6 @@ class FilterQuotas:
         self._accounts: WeakValueDictionary[str, FilterAccount] = WeakValueDictionary()
 
     def account(self, user: str) -> FilterAccount:
-        """Return a user's filter-size account, creating it if necessary."""
         return self._accounts.setdefault(user, FilterAccount())
 
 

@@ -116,7 +116,6 @@ class DefinitionTask(NamedTuple):
     limits: FilterLimits
 
     def run(self) -> ParsedDefinition:
-        """Validate the request and, for `define` and `replace`, parse the condition's text."""
         frame, permission, before = self.frame, self.permission, Work.merges
         try:
             check_request(frame)
@@ -150,7 +149,6 @@ class FilterJob(Generic[Result]):
         self._is_counted = False
 
     def peek(self) -> Result:
-        """Return the result, running the task inline if it has not run yet."""
         if self.result is None:
             self.result, self.needs_worker = cast("Result", self.task.run()), False
         return self.result

@@ -51,7 +51,6 @@ class FilterWork:
         """The connections whose next frame is throttled."""
 
     def _bucket(self, connection: Connection) -> Bucket | None:
-        """Return the token bucket of the connection's user, or None if the user has no limit."""
         user, limit = connection.permission.user, connection.permission.limits.filter_ms_per_s
         if not user:
             return self._others
@@ -81,7 +80,6 @@ class FilterWork:
         return waits
 
     def holds(self, connection: int | None) -> bool:
-        """Return whether the connection's next request is throttled by the filter budget."""
         return connection in self._waiting
 
     def spend(self, connection: Connection, cost_us: int) -> None:

@@ -43,7 +43,6 @@ from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
 from cluster.wire.results import NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
-"""The queue policies that a durable session supports."""
 CHANGE_US = 20
 """Estimated base CPU time of a subscription change, in microseconds. The filter's size adds to it."""
 CONDITION_US = 3
@@ -160,7 +159,6 @@ class SubscriptionIntake:
         self._out.write(session, frames.Refused(request, error.code, error.reason, position, error.limit))
 
     def _limit(self, session: Session) -> int:
-        """Return the session's maximum number of subscriptions."""
         limit, of_role = self._limits.subscriptions, session.permission.limits.subscriptions
         return limit if of_role is None else min(limit, of_role)
 
@@ -173,7 +171,6 @@ class SubscriptionIntake:
         return number not in held and len(held) >= self._limit(session) and self._is_mqtt(session)
 
     def _check_count(self, session: Session, number: int) -> None:
-        """Raise RefusedError if a new subscription would exceed the session's limit."""
         held, limit = session.subscriptions.held, self._limit(session)
         count = sum(one % 2 == number % 2 for one in held) if self._counts_by_parity(session, number) else len(held)
         if number not in held and count >= limit:
@@ -181,7 +178,6 @@ class SubscriptionIntake:
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
 
     def _check_quota(self, session: Session, number: int, size: int) -> None:
-        """Raise RefusedError if a normal form of this size would exceed the user's filter quota."""
         held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
         if reason := held.refusal({number: size}, limit):
             self._counters["refused_subscriptions"] += 1

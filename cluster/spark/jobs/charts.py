@@ -33,7 +33,6 @@ GRADES = (
 
 
 def name_of(quantity: str) -> str:
-    """Return a quantity's display name, such as NO₂ or "total hydrocarbons"."""
     return NAMES.get(quantity, quantity.replace("_", " "))
 
 

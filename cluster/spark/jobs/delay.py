@@ -56,7 +56,6 @@ class ViewChanges:
 
 
 def delay_ms() -> Column:
-    """Return a column with the latency from acceptance to release, in milliseconds."""
     return (F.unix_micros("time_released") - F.unix_micros("time_accepted")) / 1000
 
 
@@ -153,7 +152,6 @@ def around_transitions(log: DataFrame, options: JobOptions) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the latency tables by minute, slot, epoch and transition."""
     log = log.select(*COLUMNS).cache()
     return [
         FinishedTable(MINUTES, minutes(log)),

@@ -39,7 +39,6 @@ LIMIT_COLUMNS = (
 
 
 def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
-    """Return the limit values as a DataFrame with LIMIT_COLUMNS."""
     rows = [
         (
             each.name,
@@ -141,7 +140,6 @@ def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the exceedance, episode and compliance tables."""
     limits = _given(options)
     compared = judged(readings(log, options.columns), limits, options.columns.timezone).cache()
     runs = episodes(compared)

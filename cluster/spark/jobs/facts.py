@@ -284,5 +284,4 @@ def _grouped(pairs: Iterable[tuple[str, Any]]) -> dict[str, list[Any]]:
 
 
 def length_of(facts: Facts) -> timedelta:
-    """Return the time between the first and the last reading."""
     return timedelta(0) if facts.first is None or facts.last is None else facts.last - facts.first

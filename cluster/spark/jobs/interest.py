@@ -116,7 +116,6 @@ def sums(log: DataFrame) -> DataFrame:
 
 
 def subscriptions(counted: DataFrame, publications: int) -> DataFrame:
-    """Derive the per-subscription table from the counters of `sums`."""
     number = F.col("name").cast("long")
     return counted.where(F.col("kind") == "subscription").select(
         number.alias("subscription"),
@@ -127,7 +126,6 @@ def subscriptions(counted: DataFrame, publications: int) -> DataFrame:
 
 
 def clients(counted: DataFrame, publications: int) -> DataFrame:
-    """Derive the per-client table from the counters of `sums`."""
     return counted.where(F.col("kind") == "client").select(
         F.col("name").alias("client"),
         F.col("publications").alias("notifications"),
@@ -136,7 +134,6 @@ def clients(counted: DataFrame, publications: int) -> DataFrame:
 
 
 def attributes(counted: DataFrame) -> DataFrame:
-    """Derive the per-attribute table from the counters of `sums`."""
     return counted.where(F.col("kind").isin(*MAPS.values())).select(
         F.col("name").alias("attribute"),
         F.col("kind").alias("type"),

@@ -27,7 +27,6 @@ Cell = tuple[str, str]
 
 
 def page(facts: Facts, title: str) -> str:
-    """Render the report as HTML."""
     sections = (
         ("summary", "At a glance", _summary(facts)),
         ("map", "Where limits were exceeded", _maps(facts)),

@@ -20,7 +20,6 @@ from cluster.spark.attributes import number, text
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
-"""The log columns needed to extract readings."""
 
 YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 
@@ -106,7 +105,6 @@ def times_counted(columns: ReadingColumns) -> list[Column]:
 
 
 def count_times(log: DataFrame, columns: ReadingColumns) -> Times:
-    """Count the log's publications with a missing, invalid or future time attribute."""
     (row,) = log.agg(*times_counted(columns)).collect()
     return Times(*row)
 

@@ -45,7 +45,6 @@ POLL_S = 0.25
 
 
 def columns_of(name: str) -> tuple[str, ...]:
-    """Return the columns of the log that a job uses."""
     found: tuple[str, ...] = JOBS[name].COLUMNS
     return found
 
@@ -60,14 +59,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     """Data source options, such as `filter`."""
 
     def read(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
-        """Return the input as a batch DataFrame with the given columns, by default all."""
         if self.format == "kittiwake":
             return frames.read(spark, self.path, columns=columns, more=self.options)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         return frame if columns is None else frame.select(*columns)
 
     def follow(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
-        """Return the input as a streaming DataFrame with the given columns, by default all."""
         if self.format == "kittiwake":
             return frames.follow(spark, self.path, columns=columns, more=self.options)
         reader = spark.readStream.format(self.format).options(**self.options)

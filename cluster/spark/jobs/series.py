@@ -38,7 +38,6 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the hourly and the daily table."""
     found = readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
     return [
         FinishedTable(HOURS, hourly(found, options.interval_s)),

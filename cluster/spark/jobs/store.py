@@ -58,7 +58,6 @@ def rows_to_store(log: DataFrame, options: JobOptions) -> DataFrame:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return the stream that appends to the Parquet or Delta Lake table."""
     frame = rows_to_store(log, options)
     if options.delta:
         return [Stream(DELTA, frame, mode="append", on_frame=append_to_delta)]

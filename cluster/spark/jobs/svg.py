@@ -46,7 +46,6 @@ def ticks(low: float, high: float, count: int = 5) -> list[float]:
 
 
 def powers(low: float, high: float) -> list[float]:
-    """Return the powers of ten from low to high."""
     return [10.0**power for power in range(math.ceil(math.log10(low) - 1e-9), math.floor(math.log10(high) + 1e-9) + 1)]
 
 
@@ -72,7 +71,6 @@ def tag(name: str, *inside: str, **attributes: object) -> str:
 
 
 def text(x: float, y: float, words: str, *, class_: str = "", anchor: str = "start") -> str:
-    """Build an SVG text element."""
     return tag("text", escape(words), x=x, y=y, class_=class_, text_anchor=anchor)
 
 
@@ -88,7 +86,6 @@ def title(words: str) -> str:
 
 
 def line(points: Iterable[tuple[float, float]], class_: str) -> str:
-    """Build a polyline, or return an empty string for fewer than two points."""
     joined = [f"{x:g},{y:g}" for x, y in points]
     return tag("polyline", points=" ".join(joined), class_=class_) if len(joined) > 1 else ""
 

@@ -134,7 +134,6 @@ def read(folder: Path, table: Table) -> pa.Table | None:
 
 
 def checkpoint(folder: Path, table: Table) -> Path:
-    """Return the Spark checkpoint folder of the stream that updates a table."""
     return folder / CHECKPOINTS / table.name
 
 

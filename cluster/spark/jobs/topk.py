@@ -54,12 +54,10 @@ def highest(found: DataFrame, k: int) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    """Return the table of the top k readings per window."""
     return [FinishedTable(TOP, top(readings(log, options.columns), options.k, options.window_s, options.slide_s))]
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return a stream that updates the top-k table."""
 
     def on_frame(rows: DataFrame, number: int, folder: Path) -> None:
         merge(folder, top(rows, options.k, options.window_s, options.slide_s).toArrow(), options.k)

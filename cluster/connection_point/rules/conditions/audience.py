@@ -35,7 +35,6 @@ _NAME_BYTES = NAME_ATTRIBUTE.encode()
 
 
 def has_results(runs: list[tuple[str, int, int]]) -> bool:
-    """Return whether a condition published any of these runs."""
     for run in runs:  # noqa: SIM110  on every delivery's way, where `any` takes twice as long
         if run[0].startswith(PUBLISHER_PREFIX):
             return True

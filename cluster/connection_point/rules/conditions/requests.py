@@ -38,7 +38,6 @@ class AskedCondition:
     """A client's request that was passed to the coordinator."""
 
     request: int
-    """The client's request number."""
     message: ConditionRequest
     answer: ConditionAnswer | None = None
     """The coordinator's reply for a shared rule, stored until the waiting Subscribe frame is handled."""
@@ -128,7 +127,6 @@ class ConditionRequests:
         return bool(asked.answer.code)
 
     def tick(self) -> None:
-        """Renew the leases when they are due, or when a subscriber's permission has changed."""
         if self._membership.view is not None and (
             self._permissions.renewed_shared or self._clock.now_ms >= self._due_ms
         ):
@@ -173,7 +171,6 @@ class ConditionRequests:
         self._due_ms = 0
 
     def answered(self, answer: ConditionAnswer) -> None:
-        """Handle the coordinator's reply to a request."""
         number = self._connections.get(answer.number)
         if number is None:
             return
@@ -186,14 +183,12 @@ class ConditionRequests:
         self._out.write(connection.session, _frame(asked.request, answer))
 
     def cancel(self, connection: Connection) -> None:
-        """Drop the connection's pending request, if any."""
         asked = self._asked.pop(connection.number, None)
         if asked is not None:
             del self._connections[asked.message.number]
 
 
 def _of(definition: Definition, permission: Permission) -> Definition:
-    """Return the definition with the requesting user and role filled in."""
     return replace(definition, user=permission.user, role=permission.role)
 
 

@@ -207,7 +207,6 @@ class RunningConditions:
     # Frames ------------------------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Pass the buffered frames to the runners, and submit their replies."""
         if not self._endpoints:
             return
         for number, endpoint in list(self._endpoints.items()):

@@ -32,7 +32,6 @@ class MatcherBarrier:
 
     @property
     def next(self) -> int:
-        """The number of the next barrier to be sent."""
         return self._sent + 1
 
     def has_passed(self, barrier: int) -> bool:

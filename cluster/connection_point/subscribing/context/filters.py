@@ -211,7 +211,6 @@ class ContextFilters:
         return filter
 
     def add(self, number: int, filter: ContextFilter) -> None:
-        """Add a subscription's filter, or replace it."""
         self.remove(number)
         self.by_number[number] = filter
         for one in filter.predicates:

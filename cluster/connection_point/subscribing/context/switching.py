@@ -297,7 +297,6 @@ class ContextSwitching:
         return change
 
     def _check_quota(self, session: Session, change: ContextChange) -> None:
-        """Raise FilterError if the new values would push the user's filters over the size quota."""
         limit = session.permission.limits.filter_bytes
         if limit is not None:
             sizes = {number: len(one.form(session.permission, self._limits)) for number, one in change.filings.items()}
@@ -412,7 +411,6 @@ def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> T
 
 
 def _filters_of(session: Session) -> ContextFilters:
-    """Return the session's ContextFilters, creating them on first use."""
     if session.context_filters is None:
         valid = set() if session.durable is None else session.durable.context_valid
         session.context_filters = ContextFilters(session.context, valid)
