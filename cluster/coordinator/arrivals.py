@@ -1,5 +1,4 @@
-"""Slices join: when the cluster starts, as newcomers, in place of dead ones, or again after a crash of the
-coordinator."""
+"""Handles slices that join at startup, during scaling, as replacements, or after a coordinator restart."""
 
 from __future__ import annotations
 
@@ -18,17 +17,14 @@ from cluster.view import first_view
 
 
 def expected_slots(config: Config) -> tuple[Peer, ...]:
-    """Return the slots that the configuration asks for, by layer and number."""
+    """Return the configured slots, ordered by layer and slot number."""
     sizes = sizes_of(config)
     sizes["matchers"] *= sizes[COPIES]
     return tuple(Peer(layer, slot) for plural, layer in PLURALS.items() for slot in range(sizes[plural]))
 
 
 class Arrivals:
-    """Takes Join and Installed. A process that was not asked for is stopped; one that was lets the next step begin.
-
-    _expected: the slots of the configuration; after a restart of the coordinator, those of the view on its disk.
-    """
+    """Handles Join and Installed messages, and stops processes that the coordinator does not expect."""
 
     def __init__(
         self, shared: SharedState, config: Config, roster: Roster, steps: Steps, recoveries: Recoveries
@@ -46,9 +42,9 @@ class Arrivals:
                 shared.records[member.peer] = SliceRecord(member.incarnation, 0, connected=False, lets_in=serves)
 
     def start(self, *, cold: bool) -> None:
-        """Have the slices' processes started, unless they still run from before a crash of the coordinator.
+        """Start the slices' processes, unless they survived a coordinator crash.
 
-        cold: the whole cluster was stopped, so none of them runs.
+        With `cold`, the whole cluster was stopped, so every slice is started.
         """
         shared = self._shared
         if shared.state is State.GATHERING:
@@ -61,14 +57,14 @@ class Arrivals:
             self._recoveries.replace(list(shared.records), "the cluster was stopped")
 
     def join(self, peer: Peer, join: Join) -> None:
-        """Take the Join of a process: let it in, or stop it if another incarnation is expected in its slot."""
+        """Register a joining process, or stop it if its slot expects a different incarnation."""
         shared = self._shared
         record = shared.records.get(peer)
         if record is None and shared.state in (State.RESUMING, State.SERVING):
-            # A newcomer that was started before the coordinator's crash. It may not be needed any more.
+            # This slice was started for a scaling operation before the coordinator crashed.
             record = shared.records[peer] = SliceRecord(join.incarnation, shared.now_ms)
             if shared.state is State.SERVING:
-                # The view change that it was started for is over, and it may still hold copies from then.
+                # Its view change has ended, and it may hold stale copies of subscriptions.
                 record.join = join
                 self._roster.dismiss(peer)
                 return
@@ -76,24 +72,24 @@ class Arrivals:
             shared.out.append(Stop(peer, join.incarnation))
             return
         if shared.recovery is not None and peer in shared.recovery.retries:
-            shared.out.append(Stop(peer, join.incarnation))  # it was too slow, and another one is started
+            shared.out.append(Stop(peer, join.incarnation))  # its start timed out, and a retry is scheduled
             return
         record.join = join
         record.heard_ms = shared.now_ms
         record.connected = True
         if record.lets_in:
             self._roster.send_definitions(peer)
-            self._roster.send_users(peer)  # it has clients, and may have missed a change
+            self._roster.send_users(peer)  # it has clients, and may have missed an update
         if join.client_address:
             addresses = f"{join.client_address} {join.mqtt_address}".rstrip()
-            shared.memory.client_addresses[peer.slot] = addresses  # on disk before it is in a view
+            shared.memory.client_addresses[peer.slot] = addresses  # persisted before the slice enters a view
         if shared.state is State.GATHERING:
             self._begin_if_all_are_there()
         elif shared.state is State.RESUMING:
             record.installed = shared.in_view(peer)
             self.resume()
         elif not record.installed and peer in shared.leaving:
-            # It was to leave before the coordinator's crash, and nobody waits for it.
+            # The slice was already leaving before the coordinator crashed, and is no longer needed.
             record.join = None
             shared.out.append(Stop(peer, join.incarnation))
         elif shared.recovery is not None:
@@ -115,7 +111,7 @@ class Arrivals:
         shared.out += [Send(peer, install) for peer, _ in records]
 
     def installed(self, peer: Peer, message: Installed) -> None:
-        """Take note that a slice has its lanes and serves the view that it was sent."""
+        """Record that a slice has connected its lanes and installed the view."""
         shared = self._shared
         shared.records[peer].installed = True
         if shared.state is State.INSTALLING:
@@ -128,9 +124,9 @@ class Arrivals:
             self._steps.go_on()
 
     def resume(self) -> None:
-        """Finish what was under way when the coordinator crashed, once all slices have joined again or count as dead.
+        """Resume the work that a coordinator crash interrupted, once every slice has rejoined or is considered dead.
 
-        Slices that were to leave are waited for as well, as they may still have something to deliver.
+        This includes leaving slices, which may still have messages to deliver.
         """
         shared = self._shared
         view = shared.in_force
@@ -150,7 +146,7 @@ class Arrivals:
                 self._steps.abandon("the coordinator was started anew")
             self._recoveries.replace(dead, "it did not come again")
             return
-        # If the view change was not decided, newcomers that are in no view take part as well: they have to forget it.
+        # Slices outside the view also take part in an uncommitted view change, and must receive the abort.
         peers = tuple(
             peer
             for peer, record in sorted(shared.records.items())
@@ -160,7 +156,7 @@ class Arrivals:
         self._steps.take_up(peers, "the coordinator was started anew")
 
     def _is_dead(self, peer: Peer, record: SliceRecord, buried: Mapping[Peer, int]) -> bool:
-        """Tell whether the slot needs another process. The slot of a slice that was to leave does not."""
+        """Return whether the slot needs a replacement process. A leaving slice that did not rejoin needs none."""
         if record.join is None:
             return peer in self._expected
         return record.dead or record.incarnation <= buried.get(peer, 0)

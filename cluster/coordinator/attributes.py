@@ -1,6 +1,6 @@
-"""Passes the request for the attributes of recent publications from connection points to the matchers.
+"""Collects the attributes of recent publications from the matchers, on behalf of connection points.
 
-Connection points ask for clients that want to know whether a filter can match what is published.
+Connection points use the result to check whether a client's filter can match current traffic.
 """
 
 from __future__ import annotations
@@ -13,10 +13,9 @@ from cluster.messages import AskSeen, Peer, SeenLately, Send
 
 
 class AttributeQuestions:
-    """Asks one matcher of each copy, as each copy sees other publications, and adds up the answers.
+    """Queries one matcher per copy, because each copy sees different publications, and merges the replies.
 
-    _waiting: the connection points that have asked. If an answer is lost, with a matcher or in a crash of the
-              coordinator, they ask again.
+    If a crash loses a reply, the connection point repeats its request.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -26,7 +25,7 @@ class AttributeQuestions:
         self._answers: dict[Peer, SeenLately] = {}
 
     def take(self, peer: Peer, message: AskSeen | SeenLately) -> None:
-        """Pass a request to the matchers, or the last answer to the connection points that wait for it."""
+        """Forward a request to the matchers, or collect a reply and respond once all replies are in."""
         if isinstance(message, AskSeen):
             self._ask(peer, message)
         elif self._waiting:
@@ -36,7 +35,7 @@ class AttributeQuestions:
 
     def _ask(self, connection_point: Peer, message: AskSeen) -> None:
         shared, view = self._shared, self._shared.in_force
-        # After a start the matchers of the view may not have joined yet.
+        # After a restart, some matchers of the view may not have joined yet.
         joined = ([one for one in view.copies[index].peers if shared.records[one].join] for index in view.serving)
         self._asked = [peers[0] for peers in joined if peers]
         if self._asked:

@@ -1,11 +1,11 @@
-"""Keeps the defined conditions running, and answers requests to define, remove and list them.
+"""Keeps conditions running, and serves requests to define, remove and list them.
 
-A change of the list (`definitions.py`) is on disk before any connection point gets it. A condition runs wherever its
-durable session lives; one without a session is started at the connection point with the fewest durable sessions. Two
-cannot both start it, as a session has one home (`sessions.py`).
+Each change to the list (`definitions.py`) is persisted before it is sent to the connection points. A condition runs at
+the connection point that stores its durable session. A condition without a session starts at the connection point with
+the fewest durable sessions. It cannot start twice, because a session has only one home (`sessions.py`).
 
-A shared rule has a lease, which connection points renew while they have a subscriber for it. Leases are not on disk: a
-new coordinator lets each begin anew.
+A shared rule has a lease, which connection points renew while the rule has subscribers. Leases are not persisted, so a
+coordinator restart resets them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ START_AGAIN_MS = 500
 
 
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The arguments of the operators' request `conditions`."""
+    """The arguments of the `conditions` operator request."""
 
     action: Literal["define", "replace", "remove", "list"] = "list"
     name: str = ""
@@ -47,7 +47,7 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class AwaitedChange(NamedTuple):
-    """A request that is answered when `version` is in force, and what it has defined runs. removed: by the request."""
+    """A request whose reply waits until all connection points have applied `version` and the condition is running."""
 
     peer: Peer
     incarnation: int
@@ -57,12 +57,7 @@ class AwaitedChange(NamedTuple):
 
 
 class ConditionKeeper:
-    """Hands the list to the connection points, starts conditions, and ends leases.
-
-    _spread:     the version that is on disk and was sent.
-    _started_ms: by generation, when a condition without a home was last told to start.
-    _renewed_ms: by name, when the lease of a shared rule was last renewed.
-    """
+    """Distributes the condition list to the connection points, starts conditions and expires leases."""
 
     def __init__(self, shared: SharedState, config: Config, roster: Roster) -> None:
         self._shared = shared
@@ -73,20 +68,21 @@ class ConditionKeeper:
         self._spread = shared.memory.conditions_version
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
+        """When StartCondition was last sent, by the condition's generation."""
         self._renewed_ms: dict[str, int] = {}
 
     def start(self) -> None:
-        """Take over the conditions of the configuration."""
+        """Load the conditions from the configuration."""
         self._list.configure()
         self._go_on()
 
     def users_changed(self) -> None:
-        """Apply new users to the conditions."""
+        """Apply changed user permissions to the conditions."""
         self._list.follow_users()
         self._spread_changes()
 
     def take(self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce) -> None:
-        """Handle what a connection point asks or reports."""
+        """Handle a connection point's request or report about conditions."""
         match message:
             case ConditionRequest():
                 try:
@@ -103,7 +99,7 @@ class ConditionKeeper:
         if request.action == "list":
             self._send(peer, ConditionAnswer(request.number, self._list.listed(request.definition)))
             return
-        self._renewed_ms.pop(request.definition.name, None)  # the next tick begins its lease anew
+        self._renewed_ms.pop(request.definition.name, None)  # the next tick restarts the lease
         if request.action == "renew" and request.definition.kind != "shared":
             return
         removed = self._change(request.action, request.definition)
@@ -112,14 +108,14 @@ class ConditionKeeper:
             self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
 
     def _change(self, action: str, definition: Definition) -> list[Definition]:
-        """Change the list; return what was removed. Raises RefusedError."""
+        """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
         if action == "remove":
             return self._list.remove(definition)
         self._list.define(definition, replaces=action == "replace")
         return []
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
-        """Answer an operator at once, as `Admin.conditions` describes. Raises KittiwakeError, msgspec.DecodeError."""
+        """Serve `Admin.conditions` without waiting for the change to apply. Raises KittiwakeError or DecodeError."""
         command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
         if command.action == "remove":
             if not self._change(command.action, Definition(command.name)):
@@ -139,10 +135,10 @@ class ConditionKeeper:
         return {field: getattr(one, field) for field in fields} | {"connection_point": homes[-1] if homes else None}
 
     def tick(self) -> None:
-        """End the shared rules whose lease is over, and start conditions that have no home."""
+        """Remove shared rules whose lease has expired, and start conditions that have no session."""
         now_ms = self._shared.now_ms
         names = [name for name, one in self._list.by_name.items() if one.kind == "shared"]
-        # A connection point that is away cannot renew its leases.
+        # Leases do not expire during a recovery, because a failed connection point cannot renew them.
         renewed_ms = self._renewed_ms if self._is_whole else {}
         self._renewed_ms = {name: renewed_ms.get(name, now_ms) for name in names}
         for name in names:
@@ -152,13 +148,13 @@ class ConditionKeeper:
 
     @property
     def _is_whole(self) -> bool:
-        """Whether the cluster serves, and it is known where each durable session lives."""
+        """Whether the cluster is serving and the location of every durable session is known."""
         shared = self._shared
         serves = shared.state is State.SERVING and shared.recovery is None
         return serves and shared.sessions.knows_all(shared.in_force.connection_points)
 
     def _go_on(self) -> None:
-        """Do what follows from the list as it is now."""
+        """Distribute list changes, start conditions and send the replies that are due."""
         self._spread_changes()
         if self._list.by_name and self._is_whole:
             self._start_homeless()
@@ -194,7 +190,7 @@ class ConditionKeeper:
                 shared.out.append(Send(peer, StartCondition(one.name)))
 
     def _sessions_by_home(self) -> dict[Peer, int]:
-        """Return the connection points that take new durable sessions, and how many each has."""
+        """Return the number of durable sessions at each connection point that accepts new ones."""
         shared = self._shared
         records = ((peer, shared.records[peer]) for peer in self._connection_points())
         able = [peer for peer, record in records if record.lets_in and record.join is not None and not record.moving]
@@ -208,7 +204,7 @@ class ConditionKeeper:
         return min((self._shared.records[peer].conditions_version for peer in self._connection_points()), default=0)
 
     def _answered(self, awaited: AwaitedChange) -> bool:
-        """Answer a request whose version is in force, unless its condition still starts; tell whether it is done."""
+        """Reply to an applied request unless its condition is still starting. Return whether the request is done."""
         record, request = self._shared.records.get(awaited.peer), awaited.request
         if record is None or record.incarnation != awaited.incarnation:
             return True

@@ -1,4 +1,4 @@
-"""The list of defined conditions, and who may change it. `conditions.py` has them run."""
+"""The list of defined conditions and its access control. `conditions.py` runs the conditions."""
 
 from __future__ import annotations
 
@@ -16,10 +16,7 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 
 class DefinitionList:
-    """Changes `memory.conditions`, and raises `memory.conditions_version` with each change.
-
-    _users: the version of the users that was decoded last, and what it says.
-    """
+    """Edits the persisted condition list, and increments its version with each change."""
 
     def __init__(self, memory: CoordinatorMemory, config: Config) -> None:
         self._memory = memory
@@ -27,10 +24,8 @@ class DefinitionList:
         self._users = 0, UsersDocument()
         self.by_name = memory.conditions
 
-    # Requests ----------------------------------------------------------------------------------------------------
-
     def define(self, wanted: Definition, *, replaces: bool) -> None:
-        """Add a condition; one that is defined like this already keeps its state. Raises RefusedError."""
+        """Add a condition. An identical existing condition keeps its state. Raises RefusedError."""
         permission = self._asker(wanted)
         if wanted.kind != "shared":
             permission.check_defines(wanted.name)
@@ -51,11 +46,11 @@ class DefinitionList:
                 raise RefusedError(f"{wanted.name!r} is defined already, {how}; replace or remove it", code="exists")
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
-            check_sources(wanted, self.by_name)  # a circle may lead through conditions that the user may not read
+            check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
         self._begin(wanted)
 
     def remove(self, asked: Definition) -> list[Definition]:
-        """Remove the condition of this name; return it, or nothing if there is none. Raises RefusedError."""
+        """Remove the named condition, and return it in a list (empty if it did not exist). Raises RefusedError."""
         self._asker(asked).check_defines(asked.name)
         former = self.by_name.get(asked.name)
         if former is None:
@@ -69,7 +64,7 @@ class DefinitionList:
         return [former]
 
     def listed(self, asked: Definition) -> list[Definition]:
-        """Return the conditions that a user may know of, by name: all if it may change all, else its own."""
+        """Return the user's own conditions sorted by name, or all conditions if the user may change all."""
         permission = self._asker(asked)
         known = sorted(self.by_name.values(), key=lambda one: one.name)
         return [one for one in known if permission.defines == "all" or one.user == permission.user]
@@ -90,10 +85,8 @@ class DefinitionList:
             reason = f"user {user!r} has {own} conditions and shared rules, as many as its role allows"
             raise RefusedError(reason, code="too_many", limit=own)
 
-    # What else changes the list ----------------------------------------------------------------------------------
-
     def configure(self) -> None:
-        """Make the configured conditions those of the configuration; unchanged ones keep their state."""
+        """Synchronise the list with the configuration. Unchanged conditions keep their state."""
         for former in list(self.by_name.values()):
             if former.kind == "configured" and former.name not in self._config.conditions:
                 self.discard(former.name)
@@ -105,7 +98,7 @@ class DefinitionList:
                 self._put(replace(known, kind="configured", user="", role=""))
 
     def follow_users(self) -> None:
-        """Let each condition see what its definer may receive now: it begins anew, pauses, or is removed."""
+        """Restart, pause or remove each condition whose owner's permissions have changed."""
         for one in [one for one in self.by_name.values() if one.user and one.kind == "defined"]:
             permission, users = self._permission(one), self._document()
             if permission is None and users is not None and one.user not in users.users:
@@ -117,7 +110,7 @@ class DefinitionList:
                 self._begin(replace(one, receives=permission.receives))
 
     def reported(self, report: ConditionReport) -> None:
-        """Take what has become of a condition."""
+        """Update a condition's state from a connection point's report."""
         one = self.by_name.get(report.name)
         if one is None or one.generation != report.generation:
             return
@@ -129,12 +122,12 @@ class DefinitionList:
             self._put(replace(one, state="running"))
 
     def discard(self, name: str) -> None:
-        """Remove a condition without any check."""
+        """Remove a condition without checking permissions or dependents."""
         del self.by_name[name]
         self._memory.conditions_version += 1
 
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
-        """Put a definition into the list as a new generation; the state and results of the former one are discarded."""
+        """Store a definition as a new generation, which discards the previous generation's state and results."""
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
         generation = self._memory.conditions_version + 1
@@ -144,10 +137,8 @@ class DefinitionList:
         self.by_name[definition.name] = definition
         self._memory.conditions_version += 1
 
-    # Users -------------------------------------------------------------------------------------------------------
-
     def _document(self) -> UsersDocument | None:
-        """Return who the users are; None without users."""
+        """Return the decoded user list, or None if authentication is off."""
         users = self._memory.users
         if users is None or not users.document:
             return None
@@ -156,9 +147,10 @@ class DefinitionList:
         return self._users[1]
 
     def _permission(self, definition: Definition) -> Permission | None:
-        """Return what the user of a definition may do now; None if it is disabled or removed.
+        """Return the current permission of the definition's owner, or None if the owner is disabled or removed.
 
-        A user of a token or a directory has no entry, and keeps the role with which it has defined the condition.
+        Users authenticated by a token or hook are not in the user list. They keep the role they had when they defined
+        the condition.
         """
         users = self._document()
         if users is None or not definition.user:
@@ -176,7 +168,7 @@ def _is_same(one: Definition, other: Definition) -> bool:
 
 
 def _may_read(permission: Permission, source: Definition) -> bool:
-    """Tell whether a user's condition may take the results of another: only if the user may receive all it sees."""
+    """Return whether a user may consume a condition's results, which requires read access to all of its input."""
     return permission.receives in (UNRESTRICTED, source.receives)
 
 

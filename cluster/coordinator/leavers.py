@@ -1,5 +1,4 @@
-"""Slices that are to leave: clients of connection points move away first, and a process ends when all that it had to
-send is delivered."""
+"""Removes slices gracefully: clients migrate first, and a process stops once it has delivered all its messages."""
 
 from __future__ import annotations
 
@@ -11,23 +10,21 @@ from cluster.messages import CONNECTION_POINT, Drain, MoveClients, Peer, Send
 
 
 class Leavers:
-    """Asks clients to move, and ends the processes of slices that have left.
-
-    _deadline_ms: when clients that have not moved are disconnected, None while none is asked to.
-    """
+    """Asks clients to migrate, and stops the processes of slices that have left the view."""
 
     def __init__(self, shared: SharedState, roster: Roster) -> None:
         self._shared = shared
         self._roster = roster
         self._deadline_ms: int | None = None
+        """When clients that have not migrated are disconnected; None if no migration is in progress."""
 
     def full(self, leavers: Sequence[Peer]) -> list[int]:
-        """Return the slots of those connection points among these that still have clients."""
+        """Return the slots of the leaving connection points that still have clients."""
         records = self._shared.records
         return [peer.slot for peer in leavers if peer.layer == CONNECTION_POINT and not records[peer].emptied]
 
     def move_clients(self, slots: Sequence[int]) -> None:
-        """Ask the clients of these connection points to move to those that stay."""
+        """Ask the clients of these connection points to migrate to the remaining ones."""
         shared = self._shared
         stay = [slot for slot in shared.in_force.connection_points if slot not in slots]
         addresses = []
@@ -45,9 +42,10 @@ class Leavers:
             shared.out.append(Send(Peer(CONNECTION_POINT, slot), MoveClients(addresses, shared.memory.asked)))
 
     def take_moved(self, slots: Sequence[int]) -> bool:
-        """Tell whether clients of these connection points have moved since the last call.
+        """Return whether any client has migrated from these connection points since the last call.
 
-        They wait for a view change, after which no notification for them is on its way to their old connection point.
+        Migrated clients wait for a view change, which flushes the notifications in flight to their old connection
+        point.
         """
         records = [self._shared.records[Peer(CONNECTION_POINT, slot)] for slot in slots]
         if not any(record.moved for record in records):
@@ -57,9 +55,9 @@ class Leavers:
         return True
 
     def moved(self, peer: Peer, number: int) -> None:
-        """Take note that a client of this connection point has moved. number: of the MoveClients that it answers.
+        """Record that a client has migrated in response to the MoveClients request with this number.
 
-        The other clients get the whole time again, as a connection point asks a few at a time.
+        The deadline restarts, because a connection point migrates only a few clients at a time.
         """
         record = self._shared.records[peer]
         if record.asked == number and not record.moved:
@@ -68,17 +66,17 @@ class Leavers:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 
     def emptied(self, peer: Peer, number: int) -> None:
-        """Take note that this connection point has no clients left. number: of the MoveClients that it answers."""
+        """Record that a connection point has no clients left after the MoveClients request with this number."""
         record = self._shared.records[peer]
         record.emptied = record.emptied or record.asked == number
 
     def left(self, peer: Peer) -> None:
-        """Take note that a slice has delivered everything, and end its process."""
+        """Record that a leaving slice has delivered all its messages, and stop its process when possible."""
         self._shared.records[peer].left = True
         self.see_off()
 
     def stay(self, wanted: Collection[Peer]) -> None:
-        """Let clients stay with these slices, which an earlier target was to remove and the present one keeps."""
+        """Cancel the client migration of connection points that the current target keeps after all."""
         for peer in sorted(wanted):
             record = self._shared.records.get(peer)
             if record is not None and record.moving:
@@ -87,7 +85,7 @@ class Leavers:
                 self._roster.let_in([peer.slot])
 
     def disconnect_late(self) -> None:
-        """Disconnect the clients that have not moved in time."""
+        """Disconnect the clients that missed the migration deadline."""
         shared = self._shared
         if self._deadline_ms is None or shared.now_ms <= self._deadline_ms:
             return
@@ -97,8 +95,7 @@ class Leavers:
                 shared.out.append(Send(peer, Drain()))
 
     def see_off(self) -> None:
-        """End the processes that have left, unless a view change or a recovery is under way, which may still need
-        them."""
+        """Stop the slices that have left, unless a running view change or recovery may still need them."""
         shared = self._shared
         if shared.transition is not None or shared.recovery is not None:
             return
@@ -110,7 +107,7 @@ class Leavers:
             self._roster.dismiss(member.peer)
 
     def forget_stopped(self) -> None:
-        """Forget the slices that were to leave and have not joined again after a crash of the coordinator."""
+        """Remove leaving slices that did not rejoin after a coordinator crash."""
         shared = self._shared
         for member in list(shared.memory.leaving):
             record = shared.records.get(member.peer)

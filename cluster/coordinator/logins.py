@@ -29,7 +29,6 @@ class Logins:
         peer: Peer,
         message: SessionOpened | SessionClosed | DurableHomes | DurableMoved | DurableEnded | FindHome | ClientBegan,
     ) -> None:
-        """Handle a connection point's report or request about a client's session."""
         match message:
             case SessionOpened() | SessionClosed():
                 self._shared.out += self._shared.sessions.handle(message)
@@ -50,7 +49,7 @@ class Logins:
         home = shared.sessions.home(slot, request, slots)
         record = shared.records.get(Peer(CONNECTION_POINT, home))
         if record is not None and record.moving and home != slot:
-            home, record = -1, None  # it is about to move
+            home, record = -1, None  # the session is about to migrate
         away = record is None or record.join is None or shared.lost(record)
         address = "" if away or record is None or record.join is None else record.join.client_address
         return HomeFound(request.client_id, request.connection, home, address)

@@ -1,30 +1,23 @@
-"""The coordinator: it decides on the view, changes it, and replaces slices that die. No publication goes through it.
+"""The coordinator's state machine. It decides the view and replaces dead slices, and is not on the data path.
 
-    GATHERING    has processes started for the slots of the view and waits for a Join from each
-    INSTALLING   Install went to all; each connects its lanes and answers Installed
-    RESUMING     after a crash of the coordinator: waits until the slices, which run on meanwhile, have joined again
-    SERVING      the connection points let clients in; the view may change
-    STOPPING     the connection points have said Bye to their clients
+    GATHERING    starts a process for each slot, and waits for each to send Join
+    INSTALLING   has sent Install; waits for each slice to connect its lanes and reply Installed
+    RESUMING     has restarted after a crash; waits for the slices, which kept running, to rejoin
+    SERVING      the connection points accept clients, and the view may change
+    STOPPING     the connection points have sent Bye to their clients
 
-The target is a set of slots. The coordinator goes there one step at a time and looks anew after each, so that a
-later target takes effect from wherever the cluster is, and its own crash at any point costs no more than the step:
+A scaling target is a set of slots. The coordinator plans one step at a time, so a new target takes effect from the
+current view, and a coordinator crash loses at most one step:
 
-    newcomers    are started, join, connect their lanes and load everything before any other slice hears of them
-    a view       with the newcomers, and some key groups moved (`transition.py`); in waves, each as large as the one
-                 before allows
-    clients      of connection points that are to leave are asked to move
-    a last view  without the slices that leave; their processes end when all that they had to send is delivered
+1. New slices start, join, connect their lanes and finish loading before other slices learn of them.
+2. View changes (`transition.py`) add the new slices and move key groups, in waves of adaptive size.
+3. Clients of leaving connection points are asked to migrate.
+4. A final view removes the leaving slices. Their processes stop once they have delivered all their messages.
 
-A role whose lane is down is lost; `status` says so, and a view change that is not decided yet is aborted. One that
-reports nothing for `role_lost_ms`, or is said to have Died by those who run it, is dead: what is left of it is ended,
-and another incarnation takes its slot (`recovery.py`). Until then the view does not change. A matcher that has a copy
-is not waited for (`recoveries.py`).
-
-It also keeps which client id is logged in where (`sessions.py`), and passes operators' questions about them on
-(`questions.py`).
-
-This file takes the events, passes each to the part that decides, and returns the instructions. `__init__.py` lists the
-parts.
+A slice whose lane is down is *lost*: `status` reports it, and an uncommitted view change is aborted. A slice is *dead*
+when it is silent for `role_lost_ms` or its supervisor reports Died. Its process is then killed and a new incarnation
+takes its slot (`recovery.py`); scaling pauses until then. A dead matcher with a copy fails over instead
+(`recoveries.py`).
 """
 
 from __future__ import annotations
@@ -103,17 +96,13 @@ from cluster.metrics.observed import Observed
 
 
 class Coordinator:
-    """The machine.
+    """Dispatches each event to the responsible component, and returns the resulting instructions.
 
-    memory, history: what an earlier incarnation has left on disk.
-    cold:            the whole cluster was stopped since then, so that no slice runs.
-    awaits_users:    nobody is let in before an operator's request has said who the users are.
-
-    The shell sets these, for the status and for operators:
-
-    process:         pid and incarnation of the process that runs this machine, and those of the one that stands by.
-    metrics_address: where the metrics are served.
-    autoscaler:      answers requests to the autoscaler; None without one.
+    Args:
+        memory: The state that the previous incarnation persisted.
+        history: The operations that previous incarnations persisted.
+        cold: Whether the whole cluster was stopped, so that no slice is running.
+        awaits_users: Whether to refuse clients until an operator request supplies the user list.
     """
 
     def __init__(
@@ -149,27 +138,28 @@ class Coordinator:
         self._requests = OperatorRequests(shared, operations, scaling, questions, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
+        """The pid and incarnation of the coordinator and its standby. The shell sets this and the next two fields."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
 
     @property
     def state(self) -> State:
-        """What the cluster is doing."""
+        """The cluster's lifecycle state."""
         return self._shared.state
 
     @property
     def calm(self) -> bool:
-        """Whether the cluster serves and no operation, view change or recovery is under way."""
+        """Whether the cluster is serving, with no operation, view change or recovery in progress."""
         return self.state is State.SERVING and not self._measures.changing
 
     def start(self) -> list[Instruction]:
-        """Return the first instructions: to start the slices' processes, unless they still run."""
+        """Return the initial instructions, which start any slices that are not already running."""
         self._conditions.start()
         self._arrivals.start(cold=self._cold)
         return self._taken()
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Process one event, and return the instructions to execute in order."""
         shared = self._shared
         match event:
             case Received(peer, StatusRequest()):
@@ -209,7 +199,6 @@ class Coordinator:
         return out
 
     def _received(self, peer: Peer, message: Any) -> None:
-        """Pass the message of a slice to the part that it is for."""
         record = self._shared.records[peer]
         match message:
             case Heartbeat(counters):
@@ -253,41 +242,39 @@ class Coordinator:
             case _:
                 self._steps.answered(peer, message)
 
-    # What the shell asks -----------------------------------------------------------------------------------------
-
     def stop(self) -> list[Instruction]:
-        """Return the instructions that end the cluster: connection points say goodbye to their clients."""
+        """Return the shutdown instructions, which make the connection points disconnect their clients."""
         self._shared.state = State.STOPPING
         return [Send(peer, Drain()) for peer in sorted(self._shared.records) if peer.layer == CONNECTION_POINT]
 
     def processes(self) -> list[tuple[Peer, int]]:
-        """Return every slice that was started and not stopped, with its incarnation; in the direction of the data."""
+        """Return each started slice with its incarnation, in data-flow order."""
         return self._roster.processes()
 
     def ask(self, request: OperatorRequest) -> tuple[Answer, list[Instruction]]:
-        """Answer a request that comes from this process, such as the autoscaler's. Follow the instructions as usual."""
+        """Serve an in-process request, such as the autoscaler's. The caller must execute the returned instructions."""
         return self._requests.answer(request, self.autoscaler), self._taken()
 
     def operation(self, number: int) -> Operation | None:
-        """Return the operation of this number, None if the history does not have it."""
+        """Return the operation with this number, or None if it is not in the history."""
         return self._operations.find(number)
 
     def status(self) -> dict[str, object]:
-        """Return the cluster as a JSON document: its state, and a row for each slot."""
+        """Return the cluster's status as a JSON document with one row per slice."""
         return self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
 
     def observed(self) -> Observed:
-        """Return what is known of the cluster at this moment."""
+        """Return a snapshot of the cluster for the autoscaler."""
         return self._measures.observed()
 
     def gauges(self) -> dict[str, int]:
-        """Return the coordinator's own counters, and what it holds, by the keys of `metrics/catalogue.py`."""
+        """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""
         return self._measures.gauges()
 
     def histograms(self) -> dict[str, list[int]]:
-        """Return its own histograms, by the keys of a Report."""
+        """Return the coordinator's histograms, keyed as in a Report."""
         return self._measures.histograms()
 
     def endpoints(self) -> dict[Peer, str]:
-        """Return the addresses of the slices' metrics, without the slices that serve none."""
+        """Return the metrics address of each slice that serves metrics."""
         return self._measures.endpoints()

@@ -1,4 +1,4 @@
-"""The cluster in numbers, for the autoscaler and the metrics."""
+"""The coordinator's metrics, and the cluster snapshot for the autoscaler."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from cluster.metrics.observed import Observed, Slice
 
 
 class ClusterMeasures:
-    """Reads the coordinator's state, and changes nothing."""
+    """Derives metrics from the coordinator's state without modifying it."""
 
     def __init__(self, shared: SharedState, operations: Operations) -> None:
         self._shared = shared
         self._operations = operations
 
     def observed(self) -> Observed:
-        """Return what is known of the cluster at this moment."""
+        """Return a snapshot of the cluster for the autoscaler."""
         shared = self._shared
         done = next((one for one in reversed(self._operations.history) if one.state == "done"), None)
         view = shared.view
@@ -38,15 +38,12 @@ class ClusterMeasures:
 
     @property
     def changing(self) -> bool:
-        """Whether the view is changing, or is to."""
+        """Whether an operation, view change or recovery is in progress."""
         shared = self._shared
         return self._operations.running or shared.transition is not None or shared.recovery is not None
 
     def gauges(self) -> dict[str, int]:
-        """Return the coordinator's own counters, and what it holds, by the keys of `metrics/catalogue.py`.
-
-        Those of each layer end with its name.
-        """
+        """Return the coordinator's counters and gauges. Per-layer keys end with the layer's name."""
         shared = self._shared
         observed = self.observed()
         lost = [peer for peer, record in shared.records.items() if shared.lost(record) or record.dead]
@@ -68,10 +65,10 @@ class ClusterMeasures:
         return found
 
     def histograms(self) -> dict[str, list[int]]:
-        """Return its own histograms, by the keys of a Report."""
+        """Return the coordinator's histograms, keyed as in a Report."""
         return {key: histogram.state for key, histogram in self._shared.ledger.histograms.items()}
 
     def endpoints(self) -> dict[Peer, str]:
-        """Return where the metrics of the slices are to be had, by slice; of those alone that serve any."""
+        """Return the metrics address of each live slice that serves metrics."""
         joins = {peer: record.join for peer, record in sorted(self._shared.records.items()) if not record.dead}
         return {peer: join.metrics_address for peer, join in joins.items() if join is not None and join.metrics_address}

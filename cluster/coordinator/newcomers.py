@@ -1,5 +1,4 @@
-"""Slices that are started for a later view. No other slice hears of them before they have joined and loaded
-everything."""
+"""Starts the slices for a future view. Other slices learn of them only after they have joined and loaded."""
 
 from __future__ import annotations
 
@@ -11,10 +10,7 @@ from cluster.messages import Peer, Send
 
 
 class Newcomers:
-    """Starts newcomers, and says when a view can have them.
-
-    deadline_ms: when they must be ready, None while none is waited for.
-    """
+    """Starts new slices, and tracks when they are ready to enter the view."""
 
     def __init__(self, shared: SharedState, roster: Roster) -> None:
         self._shared = shared
@@ -22,10 +18,10 @@ class Newcomers:
         self.deadline_ms: int | None = None
 
     def ready(self, newcomers: Sequence[Peer]) -> bool:
-        """Start those of these slices that are not started; tell whether all have joined and have their lanes."""
+        """Start any of these slices that are not running, and return whether all have installed the current view."""
         shared = self._shared
         if not shared.leaving.isdisjoint(newcomers):
-            return False  # a slot whose former process has not left yet
+            return False  # the slot's previous process has not stopped yet
         unknown = [peer for peer in newcomers if peer not in shared.records]
         if unknown:
             self.deadline_ms = shared.now_ms + shared.settings.start_timeout_ms
@@ -38,17 +34,17 @@ class Newcomers:
         return all(shared.records[peer].installed for peer in newcomers)
 
     def patience(self) -> None:
-        """Give the newcomers that are waited for the whole time again."""
+        """Restart the start timeout of the pending slices."""
         if self.deadline_ms is not None:
             self.deadline_ms = self._shared.now_ms + self._shared.settings.start_timeout_ms
 
     def dismiss_unwanted(self, wanted: Set[Peer], present: Set[Peer]) -> None:
-        """End the processes that were started for an earlier target: those neither in the view nor wanted in one."""
+        """Stop processes that were started for an earlier target and are no longer needed."""
         for peer in sorted(self._shared.records.keys() - wanted - present - self._shared.leaving):
             self._roster.dismiss(peer)
 
     def overdue(self) -> list[Peer]:
-        """Return the slices that are not ready once their time is over; empty before that."""
+        """Return the slices that missed the start deadline, and clear the deadline if it has passed."""
         if self.deadline_ms is None or self._shared.now_ms <= self.deadline_ms:
             return []
         self.deadline_ms = None

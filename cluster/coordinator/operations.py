@@ -1,4 +1,4 @@
-"""Operations: each target that was asked for and what became of it, in the history and on disk."""
+"""Tracks scaling operations and persists their history."""
 
 from __future__ import annotations
 
@@ -13,13 +13,9 @@ HISTORY = 100
 
 
 class Operations:
-    """Keeps the operation that runs, and those before it.
+    """The current operation and the last HISTORY operations, oldest first.
 
-    present:  the newest one, whether or not it still runs. history: the last HISTORY, the newest last.
-    _of_step: the operation that the present view change, or the last one, belongs to.
-
-    After a crash of the coordinator the operation that was running goes on. If none was, the slots of the view are the
-    target.
+    A running operation continues after a coordinator crash. Without one, the target is reset to the current view.
     """
 
     def __init__(self, shared: SharedState, history: Sequence[Operation]) -> None:
@@ -34,14 +30,11 @@ class Operations:
 
     @property
     def running(self) -> bool:
-        """Whether an operation runs."""
+        """Whether an operation is in progress."""
         return self.present is not None and self.present.state == "running"
 
     def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
-        """Begin an operation; one that still runs ends as merged into it.
-
-        wanted: the target. minimum: the fewest key groups that must move for it.
-        """
+        """Start an operation that must move at least `minimum` key groups. A running operation ends as `merged`."""
         shared = self._shared
         memory = shared.memory
         memory.operation += 1
@@ -56,7 +49,7 @@ class Operations:
         return operation
 
     def end(self, state: str, reason: str | None = None) -> None:
-        """End the operation that runs, if there is one. state: done, aborted or merged. reason: for people."""
+        """End the running operation, if any, as `done`, `aborted` or `merged`."""
         operation = self.present
         if operation is None or operation.state != "running":
             return
@@ -67,13 +60,13 @@ class Operations:
         self._shared.remember(operation)
 
     def steps_for(self) -> None:
-        """Count the present view change as a step of the present operation."""
+        """Attribute the current view change to the current operation."""
         self._of_step = self.present
 
     def account(self, transition: Transition, *, committed: bool) -> bool:
-        """Enter a view change in the history of its operation: when it is decided, and again when it has ended.
+        """Record a view change in its operation's history, and return whether it belongs to an operation.
 
-        Returns whether it belongs to an operation.
+        Called when the view change commits, and again when it ends.
         """
         operation = self._of_step
         if operation is None:
@@ -98,11 +91,11 @@ class Operations:
         return True
 
     def find(self, number: int) -> Operation | None:
-        """Return an operation of those that are remembered."""
+        """Return the operation with this number, or None if it is not in the history."""
         return next((one for one in reversed(self.history) if one.number == number), None)
 
     def shown(self, operation: Operation) -> Operation:
-        """Return the operation with its duration up to now."""
+        """Update the operation's duration if it is still running, and return the operation."""
         if operation is self.present and operation.state == "running":
             operation.duration_ms = self._shared.now_ms - operation.started_ms
         return operation

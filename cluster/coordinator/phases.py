@@ -1,4 +1,4 @@
-"""How long each phase of a view change or of a recovery takes, for the history, the status and the metrics."""
+"""Times the phases of view changes and recoveries, for the history, the status and the metrics."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ from enum import Enum
 
 @dataclass(slots=True)
 class PhaseTimes:
-    """The time spent in each phase so far.
-
-    since_ms: when the present phase began; 0 if that is not known, and then its time is not counted.
-    spent_ms: by the phase's value. A phase that was entered several times has the sum.
-    """
+    """The total time spent in each phase."""
 
     since_ms: int = 0
+    """When the current phase started; 0 if unknown, in which case the phase is not timed."""
     spent_ms: dict[str, int] = field(default_factory=dict)
 
     def end(self, phase: Enum, now_ms: int) -> None:
-        """Count the time since the present phase began for `phase`; the next one begins."""
+        """Add the elapsed time to `phase`, and start timing the next phase."""
         if self.since_ms:
             self.spent_ms[phase.value] = self.spent_ms.get(phase.value, 0) + now_ms - self.since_ms
         self.since_ms = now_ms

@@ -1,8 +1,7 @@
-"""Operators' questions that connection points answer: `why`, `clients` and `usage`.
+"""Forwards the operator queries `why`, `clients` and `usage` to the connection points, and merges the replies.
 
-The coordinator knows where clients are logged in, and nothing else about them. It passes `why` to the connection points
-of the subscriber and of the publisher, the others to all of them, and joins their answers. If one of them is lost, or
-does not answer within ANSWER_MS, the operator gets an error that names it.
+`why` goes to the subscriber's and the publisher's connection points; the other queries go to all. If a connection point
+fails or does not reply within ANSWER_MS, the operator receives an error that names it.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.users.usage import Usage
 
 ANSWER_MS = 2_000
-"""The time in which a connection point must answer; the operator's own command waits longer."""
+"""The timeout for a connection point's reply; shorter than the timeout of the operator's command."""
 OPEN_MAX = 64
 CLIENTS_MAX = 100
 
@@ -40,7 +39,7 @@ Document = dict[str, Any]
 
 
 class Why(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The arguments of `why`: a subscription, by its id or by its client and number, and optionally a publication."""
+    """The arguments of `why`: a subscription (by id, or by client id and number) and optionally a publication."""
 
     subscription: int | None = None
     client_id: str = ""
@@ -59,7 +58,7 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class Question:
-    """A question whose answer is not complete. waits: for these connection points. join: makes one answer of all."""
+    """An operator query that awaits replies from the connection points in `waits`; `join` merges the replies."""
 
     operator: Peer
     waits: set[Peer]
@@ -69,7 +68,7 @@ class Question:
 
 
 class Questions:
-    """The questions that are not answered yet, at most OPEN_MAX."""
+    """Tracks up to OPEN_MAX pending operator queries."""
 
     def __init__(self) -> None:
         self._open: dict[int, Question] = {}
@@ -83,10 +82,14 @@ class Questions:
         unreachable: Callable[[Peer], str | None],
         now_ms: int,
     ) -> list[Instruction]:
-        """Return the messages that ask the connection points, or the answer if the subscriber is not known.
+        """Start a `why` query, or reply with an empty document if the subscriber is unknown.
 
-        unreachable: says why a connection point cannot be asked, None if it can.
-        Raises: TargetError for a question that cannot be asked; msgspec.DecodeError for malformed arguments.
+        Args:
+            unreachable: Returns the reason why a connection point is unreachable, or None.
+
+        Raises:
+            TargetError: The query is invalid or cannot be sent.
+            msgspec.DecodeError: The arguments are malformed.
         """
         why = msgspec.json.decode(arguments, type=Why)
         if not 0 <= why.number < 1 << SUBSCRIPTION_BITS:
@@ -119,16 +122,13 @@ class Questions:
     def ask_for_clients(
         self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
-        """Return the messages that ask all connection points for their clients.
-
-        points: for each connection point why it cannot be asked, None if it can. Raises: as `ask`.
-        """
+        """Start a `clients` query. `points` maps each connection point to the reason it is unreachable, or None."""
         request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
         question = ListClients(self._asked + 1, request.prefix, request.order, request.top)
         return self._ask_all(operator, question, partial(_joined_clients, request), points, now_ms)
 
     def ask_for_usage(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
-        """Return the messages that ask all connection points what each user uses; otherwise as `ask_for_clients`."""
+        """Start a `usage` query. `points` maps each connection point to the reason it is unreachable, or None."""
         return self._ask_all(operator, ListUsage(self._asked + 1), _joined_usage, points, now_ms)
 
     def _ask_all(
@@ -155,7 +155,7 @@ class Questions:
             )
 
     def answered(self, peer: Peer, message: Explained) -> list[Instruction]:
-        """Take a connection point's answer; return the operator's once it is complete. A late answer is ignored."""
+        """Collect a connection point's reply, and respond to the operator after the last. Ignore late replies."""
         question = self._open.get(message.question)
         if question is None or peer not in question.waits:
             return []
@@ -167,12 +167,12 @@ class Questions:
         return [Send(question.operator, Answer(msgspec.json.encode(question.join(question.answers)), ""))]
 
     def tick(self, now_ms: int) -> list[Instruction]:
-        """Return errors for the questions whose time is over."""
+        """Fail the queries that have timed out."""
         late = [number for number, question in self._open.items() if now_ms > question.deadline_ms]
         return [self._fail(number, f"no answer within {ANSWER_MS} ms from") for number in late]
 
     def lost(self, peer: Peer) -> list[Instruction]:
-        """Return errors for the questions that wait for a connection point that is lost."""
+        """Fail the queries that are waiting for a lost connection point."""
         affected = [number for number, question in self._open.items() if peer in question.waits]
         return [self._fail(number, "lost while it was asked:") for number in affected]
 

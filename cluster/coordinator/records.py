@@ -1,4 +1,4 @@
-"""What the coordinator knows of each slice's process, and the states of the cluster."""
+"""The cluster's lifecycle states, and the coordinator's record of each slice."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cluster.messages import Join, Member, Peer, Report
 
 
 class State(Enum):
-    """What the cluster is doing; `machine.py` explains each."""
+    """The cluster's lifecycle state; `machine.py` describes each value."""
 
     GATHERING = "gathering"
     INSTALLING = "installing"
@@ -20,40 +20,29 @@ class State(Enum):
 
 @dataclass(slots=True)
 class SliceRecord:
-    """What the coordinator knows of the process that plays a slot.
-
-    incarnation:  its number.
-    heard_ms:     when its last message came; before the first, when it was asked to start.
-    join:         what it said of itself when it joined, None before.
-    connected:    whether the lane to it is up.
-    told:         a newcomer was sent the view.
-    installed:    it has its lanes, and serves the view.
-    asked:        of a connection point: the number of the MoveClients that holds, 0 if its clients need not move.
-    moved:        since then a client has moved, and waits for the notifications that are still on their way here.
-    emptied:      since then the last client has gone.
-    left:         it owes nobody anything, and can be stopped.
-    dead:         it died while the coordinator was still resuming, and is to be replaced after that.
-    lets_in:      of a connection point: it was told to let clients in, by this coordinator or an earlier one.
-    users_sent:   the version of the users that it was sent last, 0 for none; users_version: the one that holds there.
-    conditions_sent, conditions_version: the same for the list of conditions.
-    counters:     those of its last Heartbeat.
-    measured, measured_before: its last Report, and the one before.
-    """
+    """The coordinator's record of the process in one slot."""
 
     incarnation: int
     heard_ms: int
+    """When the last message arrived; initially, when the process was requested."""
     join: Join | None = None
     connected: bool = True
     told: bool = False
     installed: bool = False
     asked: int = 0
+    """The number of the active MoveClients request, or 0 if the slice's clients need not migrate."""
     moved: bool = False
+    """Whether a migrated client is waiting for notifications still in flight to this connection point."""
     emptied: bool = False
+    """Whether the last client has left since the MoveClients request."""
     left: bool = False
+    """Whether the slice has delivered all its messages and can be stopped."""
     dead: bool = False
+    """Whether the slice died while the coordinator was resuming, and still needs a replacement."""
     lets_in: bool = False
     users_sent: int = 0
     users_version: int = 0
+    """The user list version that the slice has applied; `users_sent` is the latest version sent to it."""
     conditions_sent: int = 0
     conditions_version: int = 0
     counters: dict[str, int] = field(default_factory=dict)
@@ -62,10 +51,10 @@ class SliceRecord:
 
     @property
     def moving(self) -> bool:
-        """Whether its clients have been asked to move to other connection points."""
+        """Whether the slice's clients have been asked to migrate to other connection points."""
         return self.asked > 0
 
     def member(self, peer: Peer) -> Member:
-        """Return the role as a view names it."""
+        """Return the slice's entry for a view."""
         assert self.join is not None, f"{peer} has not joined"
         return Member(peer.layer, peer.slot, self.join.incarnation, self.join.host, self.join.port)

@@ -1,8 +1,7 @@
-"""Replaces processes that have died, and has all slices serve the view with the new ones. `recovery.py` has the
-phases.
+"""Replaces dead processes and installs a view with the replacements. `recovery.py` describes the phases.
 
-Failover: a dead matcher whose key groups all have an intact holder in another copy is not waited for. It is taken out
-of the view, the recovery ends without a new process or a rebuilt index, and `repairs.py` restores the grid afterwards.
+A dead matcher fails over if another copy holds all its key groups intact. The matcher is removed from the view, the
+recovery ends without starting a process or rebuilding an index, and `repairs.py` restores the grid afterwards.
 """
 
 from __future__ import annotations
@@ -28,12 +27,9 @@ RECOVERIES_SHOWN = 20
 
 
 class Recoveries:
-    """Begins recoveries, takes the answers, and ends them.
+    """Runs recoveries, and keeps a summary of the latest ones for the status.
 
-    recoveries: the last ones, as documents for the status, the newest last. recovered: how many there were in all.
-
-    If the configuration asks for other sizes than when the cluster was last started, it is scaled to them as soon as
-    all slices are back.
+    After a cold start, also scales the cluster if the configured sizes have changed.
     """
 
     def __init__(
@@ -60,14 +56,11 @@ class Recoveries:
         self._configured = sizes_of(config)
 
     def buried(self) -> dict[Peer, int]:
-        """Return the slices that have died in the recovery on disk, with the last incarnation of each that has."""
+        """Return the last dead incarnation of each slice in the persisted recovery."""
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.memory.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
-        """Replace these slices: kill what is left of their processes and start others. reason: why, for people.
-
-        A recovery that is under way begins anew with them.
-        """
+        """Kill these slices' processes and start replacements. A running recovery restarts and includes them."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None:
@@ -77,7 +70,7 @@ class Recoveries:
             self._roster.dismiss(peer)
         recovery.died({peer: shared.records[peer].incarnation for peer in dead})
         self._fail_over(dead, recovery)
-        # On disk before anybody is told: after a crash the coordinator must not take these processes for alive.
+        # Persist first, so that a restarted coordinator does not treat these processes as alive.
         shared.memory.replaced = [(*peer, incarnation) for peer, incarnation in sorted(recovery.replaced.items())]
         shared.remember()
         for peer in dead:
@@ -90,9 +83,9 @@ class Recoveries:
         self.connect()
 
     def _fail_over(self, dead: Sequence[Peer], recovery: Recovery) -> None:
-        """Take those dead matchers out of the view for which other copies can stand in; they count as leaving.
+        """Remove the dead matchers that another copy can replace from the view, and mark them as leaving.
 
-        The view keeps its epoch here. No slice hears of it before `connect` has given it a new one.
+        The epoch stays unchanged until `connect` assigns a new one and sends the view to the slices.
         """
         shared = self._shared
         view = shared.in_force
@@ -108,7 +101,7 @@ class Recoveries:
         shared.memory.repair = shared.memory.repair or shared.memory.target.shape
 
     def _bury(self, peer: Peer) -> None:
-        """Kill the slice's process, and have all others end their lanes to it."""
+        """Kill the slice's process, and make the other slices close their lanes to it."""
         shared = self._shared
         record = shared.records[peer]
         shared.out += self._questions.lost(peer)
@@ -126,7 +119,7 @@ class Recoveries:
         record.join = None
 
     def connect(self) -> None:
-        """Send the view with the new processes to all slices, once every slice of it has joined."""
+        """Send the view with the replacements to all slices, once every member has joined."""
         shared = self._shared
         recovery, before = shared.recovery, shared.in_force
         assert recovery is not None, "nothing to recover from"
@@ -143,7 +136,7 @@ class Recoveries:
         shared.out += recovery.connect(view, [*peers, *leavers])
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> None:
-        """Take a slice's answer; the last one begins the next phase. Without a recovery it is ignored."""
+        """Record a slice's reply to the recovery, if one is running, and advance the phase after the last reply."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None:
@@ -157,7 +150,7 @@ class Recoveries:
             self._over(recovery)
 
     def _over(self, recovery: Recovery) -> None:
-        """End the recovery: connection points send again what was lost, and clients' traffic goes on."""
+        """End the recovery, so that the connection points retransmit lost messages and resume client traffic."""
         shared = self._shared
         assert recovery.view is not None, "recovered without a view"
         recovery.end()
@@ -178,13 +171,13 @@ class Recoveries:
         )
         self._leavers.forget_stopped()
         self._leavers.see_off()
-        if self._configured != {COPIES: 1} | shared.memory.configured:  # older data directories name no copies
+        if self._configured != {COPIES: 1} | shared.memory.configured:  # older data directories omit the copies
             self._scaling.scale_as_configured(self._configured)
         self._steps.go_on()
         self._repairs.go_on()
 
     def watch(self) -> None:
-        """Give up processes that take too long to start, and start those again whose pause is over."""
+        """Stop replacements whose start has timed out, and retry the starts whose backoff has elapsed."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None or shared.state is not State.SERVING:

@@ -1,7 +1,7 @@
-"""Restores the grid of matchers after a failover, which has taken a dead matcher out of the view.
+"""Restores the matcher grid after a failover has removed a dead matcher from the view.
 
-A repair is an ordinary operation: a new matcher is started and filled from a surviving copy while traffic flows. If it
-is aborted, for example because no process can be started, it is tried again after a pause that doubles each time.
+A repair is an ordinary scaling operation: a new matcher is filled from a surviving copy while traffic flows. An aborted
+repair is retried with exponential backoff.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cluster.coordinator.target import COPIES, TargetError
 
 
 class Repairs:
-    """Begins operations until the view has the shape in `CoordinatorMemory.repair`."""
+    """Starts scaling operations until the matcher grid has the shape in `CoordinatorMemory.repair`."""
 
     def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -27,7 +27,7 @@ class Repairs:
         self._next_try_ms = 0
 
     def go_on(self) -> None:
-        """Begin a repair if one is due and nothing else is changing the view."""
+        """Start a repair if one is due and nothing else is changing the view."""
         shared = self._shared
         if shared.memory.repair is None or shared.state is not State.SERVING:
             return

@@ -1,4 +1,4 @@
-"""Operators' requests: a command with a JSON document of arguments. The answer is a document as well, or an error."""
+"""Dispatches operator requests. Each has a command and JSON arguments, and yields a JSON document or an error."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from cluster.metrics.busiest import ranked
 BUSIEST_MOST = 50
 
 Autoscaler = Callable[[dict[str, Any]], dict[str, Any]]
-"""What answers operators' requests to the autoscaler. Raises KittiwakeError."""
+"""The handler for operator requests to the autoscaler. Raises KittiwakeError."""
 
 
 class OperatorRequests:
-    """Passes each command to the part that does it. An error is put into the answer and never raised."""
+    """Dispatches each command to its component. Errors are returned in the reply, not raised."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class OperatorRequests:
         self._conditions = conditions
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
-        """Return the answer to a request. An operation that it begins goes on after this returns."""
+        """Return the reply to a request, without waiting for any operation that the request starts."""
         try:
             arguments = msgspec.json.decode(request.arguments or b"{}", type=dict[str, Any])
             match request.command:
@@ -76,7 +76,7 @@ class OperatorRequests:
         return Answer(msgspec.json.encode(document), "")
 
     def pass_on(self, operator: Peer, request: OperatorRequest) -> None:
-        """Pass a question on to connection points; the operator gets the answer when they have replied."""
+        """Forward a query to the connection points. The operator receives the result once they have replied."""
         shared, arguments = self._shared, request.arguments
         points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
         try:
@@ -111,7 +111,7 @@ class OperatorRequests:
         return busiest_document(ranked(reported, copies), hits_per_s, self._shared.sessions.names(), top, missing)
 
     def _unreachable(self, peer: Peer) -> str | None:
-        """Return why a connection point cannot be asked; None if it can."""
+        """Return the reason why a connection point cannot be queried, or None."""
         record = self._shared.records.get(peer)
         if record is None:
             return "unknown"

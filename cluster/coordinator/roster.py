@@ -1,4 +1,4 @@
-"""Has the processes of slices started and stopped, and the others told when one has ended."""
+"""Starts and stops the slices' processes, and notifies the other slices when one ends."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from cluster.messages import (
 
 
 class Roster:
-    """Asks the shell for processes. A slice has a record in `SharedState.records` from its start to its end."""
+    """Emits process instructions for the shell, and keeps one entry per started slice in `SharedState.records`."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
 
     def spawn(self, peers: Sequence[Peer]) -> None:
-        """Start processes for these slices. Their incarnations are on disk first, so that none is ever given twice."""
+        """Start processes for these slices. Incarnation numbers are persisted first, so that none is reused."""
         shared = self._shared
         for peer in peers:
             shared.memory.incarnation += 1
@@ -39,14 +39,14 @@ class Roster:
             shared.out.append(Spawn(peer, shared.records[peer].incarnation, address))
 
     def let_go(self, member: Member) -> None:
-        """Have all other slices end their lanes to this incarnation, which has ended or is about to."""
+        """Make all other slices close their lanes to this incarnation."""
         for other, record in sorted(self._shared.records.items()):
             if other != member.peer and record.join is not None:
                 self._shared.out.append(Send(other, Gone(member)))
         self._shared.out.append(Disconnect(member))
 
     def dismiss(self, peer: Peer) -> None:
-        """Stop the process of a slice that is in no view."""
+        """Stop the process of a slice that is not in the view."""
         record = self._shared.records.pop(peer)
         if peer.layer == CONNECTION_POINT:
             self._shared.sessions.gone(peer.slot)
@@ -55,10 +55,10 @@ class Roster:
         self._shared.out.append(Stop(peer, record.incarnation))
 
     def let_in(self, connection_points: Sequence[int]) -> None:
-        """Let clients connect to the connection points in these slots, once it is known who the users are."""
+        """Open these connection points to clients, provided that the user list is known."""
         epoch = self._shared.in_force.epoch
         if self._shared.memory.users is None:
-            return  # `UserDistribution` calls this again
+            return  # `UserDistribution` calls this again when the list arrives
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].lets_in = True
@@ -67,22 +67,21 @@ class Roster:
             self._shared.out.append(Send(peer, Serve(epoch)))
 
     def send_users(self, peer: Peer) -> None:
-        """Send the users to a connection point, unless there are none, or it was sent this version already."""
+        """Send the user list to a connection point, unless this version was already sent."""
         users, record = self._shared.memory.users, self._shared.records[peer]
         if users is not None and record.users_sent != users.version:
             record.users_sent = users.version
             self._shared.out.append(Send(peer, users))
 
     def send_definitions(self, peer: Peer) -> None:
-        """Send the conditions to a connection point, unless there never were any, or it has this version."""
+        """Send the condition list to a connection point, unless this version was already sent."""
         memory, record = self._shared.memory, self._shared.records[peer]
         if record.conditions_sent != memory.conditions_version and memory.users is not None:
             record.conditions_sent = memory.conditions_version
             self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(memory.conditions.values()))))
 
     def processes(self) -> list[tuple[Peer, int]]:
-        """Return every slice that was started and not stopped, with its incarnation; layers in the order of the
-        data."""
+        """Return each started slice with its incarnation, in data-flow order."""
         order = {layer: place for place, layer in enumerate(DATA_LAYERS)}
         known = sorted(self._shared.records, key=lambda peer: (order[peer.layer], peer.slot))
         return [(peer, self._shared.records[peer].incarnation) for peer in known]

@@ -1,4 +1,4 @@
-"""The requests that change the cluster's size: scale begins an operation, plan says what it would do, abort ends it."""
+"""The scaling requests: `scale` starts an operation, `plan` previews one, and `abort` cancels it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from cluster.view.assignment import arrange, group_moves, moved_groups
 
 
 def sizes_of(config: Config) -> dict[str, int]:
-    """Return how many slices of each layer the configuration asks for, named as in `scale`."""
+    """Return the configured size of each layer, keyed like the arguments of `scale`."""
     return {name: getattr(config.layers, name) for name in (*PLURALS, COPIES)}
 
 
@@ -27,16 +27,13 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 
 def _serving_only(target: Target, view: View) -> Target:
-    """Return the target with those matchers alone that are in serving copies of the view."""
+    """Return the target restricted to the matchers in the view's serving copies."""
     grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
 
 class ScaleRequests:
-    """Judges targets and follows them. Arguments come from outside as documents.
-
-    Every method raises TargetError, which says why, if it cannot do what is asked.
-    """
+    """Validates and executes scaling requests. A request that cannot be executed raises TargetError."""
 
     def __init__(self, shared: SharedState, operations: Operations, waves: Waves, steps: Steps) -> None:
         self._shared = shared
@@ -45,7 +42,7 @@ class ScaleRequests:
         self._steps = steps
 
     def scale(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Begin an operation; return its number and the slots that it is to lead to."""
+        """Start an operation, and return its number and target slots."""
         wanted, strategy = self._target(arguments)
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
@@ -61,9 +58,9 @@ class ScaleRequests:
         return {"operation": operation.number, "wanted": wanted.slots}
 
     def scale_as_configured(self, sizes: dict[str, int]) -> None:
-        """Begin an operation to the sizes of the configuration, which have changed since the cluster was last started.
+        """Scale to the configured sizes, which have changed since the last cluster start.
 
-        If that cannot be done, the cluster keeps its sizes, and the history has an aborted operation that says why.
+        On failure the cluster keeps its size, and the history records an aborted operation with the reason.
         """
         memory = self._shared.memory
         memory.configured = sizes
@@ -97,17 +94,17 @@ class ScaleRequests:
         }
 
     def abort(self) -> dict[str, Any]:
-        """Abort the running operation, or the repair that waits for its next try."""
+        """Abort the running operation, or cancel a repair that is waiting to be retried."""
         memory = self._shared.memory
         if memory.repair is not None and not self._operations.running:
-            self._operations.begin(memory.target, memory.strategy, 0)  # so that the history shows the end of the repair
+            self._operations.begin(memory.target, memory.strategy, 0)  # records the cancellation in the history
         operation = self._operations.present
         if operation is None or not self._operations.running:
             raise TargetError("there is nothing to abort: no operation is running")
         memory.repair = None
         transition = self._shared.transition
         if transition is not None and transition.decided:
-            # This step is decided and goes on to its end; it is the last one.
+            # A committed view change must complete, but no further one starts.
             self._steps.want_what_is("by the operator")
         else:
             self._steps.give_up("by the operator")
@@ -134,16 +131,16 @@ class ScaleRequests:
             if _names_matchers(counts):
                 counts = dict(zip(("matchers", COPIES), shared.memory.repair, strict=True)) | counts
             elif not self._operations.running:
-                # The repair waits for its next try. If it keeps failing, other layers must still be able to change.
+                # A repair that keeps failing must not block the scaling of other layers.
                 present = _serving_only(present, shared.in_force)
         wanted = wanted_target(present, counts, replaced, self._taken_slots())
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
-            # Parked changes of one client could be let go by two access points, in any order.
+            # Two access points could release one client's buffered subscription changes out of order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
         return wanted, strategy
 
     def _taken_slots(self) -> set[Peer]:
-        """Return the slots whose processes are about to end: newcomers are given others."""
+        """Return the slots that new slices cannot use, because their processes are about to stop."""
         shared = self._shared
         view = shared.in_force if shared.transition is None else shared.transition.after
         return shared.records.keys() - {member.peer for member in view.members}

@@ -1,4 +1,4 @@
-"""The state that all parts of the coordinator share."""
+"""The state shared by the coordinator's components."""
 
 from __future__ import annotations
 
@@ -14,21 +14,7 @@ from cluster.view import View, view_of
 
 
 class SharedState:
-    """The state that all parts of the coordinator share.
-
-    state:      what the cluster is doing. It begins as GATHERING, or as RESUMING if the disk has a view.
-    memory:     what is on disk, once the shell has followed the Persist of the last `remember`.
-    view:       the one in force, None before the first; always that of the memory.
-    transition: the view change under way, None if there is none; there is none during a recovery.
-    recovery:   the recovery under way, None if there is none.
-    records:    by slice, of all that were started and not stopped.
-    sessions:   who is logged in where.
-    ledger:     what has happened to the view, for the metrics.
-    users_failed: why the file with the users cannot be read; "" if it can.
-    now_ms:     the time of the last Tick, 0 before the first.
-    lost_ms:    a slice that was not heard for so long is dead. settings: of view changes.
-    out:        the instructions for the shell, in order; the machine returns them after each event.
-    """
+    """The current view, the slices, and any view change or recovery in progress (never both)."""
 
     def __init__(self, config: Config, memory: CoordinatorMemory) -> None:
         self.settings = config.transitions
@@ -42,37 +28,40 @@ class SharedState:
         self.recovery: Recovery | None = None
         self.ledger = Ledger()
         self.users_failed = ""
+        """The error from reading the users file, or ""."""
         self.now_ms = 0
+        """The time of the last Tick; 0 before the first."""
         self.out: list[Instruction] = []
+        """The instructions to return to the shell after the current event."""
 
     @property
     def in_force(self) -> View:
-        """The view in force. There must be one."""
+        """The current view, which must exist."""
         assert self.view is not None, "no view is agreed upon yet"
         return self.view
 
     def in_view(self, peer: Peer) -> bool:
-        """Tell whether a slice is in the view in force, or was in one and has not left yet."""
+        """Return whether a slice is in the current view, or is still leaving an earlier one."""
         return self.in_force.member(peer) is not None or peer in self.leaving
 
     @property
     def leaving(self) -> set[Peer]:
-        """The slices of former views that have not left yet."""
+        """The slices of earlier views whose processes have not stopped yet."""
         return {member.peer for member in self.memory.leaving}
 
     def lost(self, record: SliceRecord) -> bool:
-        """Tell whether a slice that has joined is out of reach at the moment."""
+        """Return whether a slice has joined but is currently unreachable."""
         return record.join is not None and (not record.connected or self.silent(record))
 
     def silent(self, record: SliceRecord) -> bool:
-        """Tell whether nothing was heard of a slice for so long that it counts as dead."""
+        """Return whether a slice has been silent for long enough to be considered dead."""
         return self.now_ms - record.heard_ms > self.lost_ms
 
     def remember(self, operation: Operation | None = None) -> None:
-        """Write the memory, and an operation for the history, to disk before any later instruction is followed."""
+        """Persist the state, and optionally an operation, before any later instruction is executed."""
         entry = None if operation is None else (operation.number, encode_operation(operation))
         if self.out and isinstance(self.out[-1], Persist):
-            # Two writes in a row become one, so that the disk is waited for once; one write holds one operation.
+            # Merge consecutive writes to save a disk sync. One write can hold only one operation.
             earlier = self.out[-1].entry
             if earlier is None or entry is None or earlier[0] == entry[0]:
                 self.out.pop()

@@ -1,4 +1,4 @@
-"""The cluster as a JSON document, for `kittiwake status` and scripts."""
+"""The cluster's status as a JSON document, for `kittiwake status` and scripts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cluster.metrics.aggregates import of_cluster, of_slices
 
 
 class StatusDocument:
-    """Makes the document. name: the cluster's, as configured."""
+    """Builds the status document from the coordinator's state."""
 
     def __init__(
         self, shared: SharedState, name: str, roster: Roster, operations: Operations, recoveries: Recoveries
@@ -29,7 +29,7 @@ class StatusDocument:
         self._recoveries = recoveries
 
     def document(self, process: Mapping[str, int] | None, metrics_address: str) -> dict[str, object]:
-        """Return its state, and a row for each slot. process, metrics_address: the coordinator's own, if known."""
+        """Return the status, with one row per slice. The arguments describe the coordinator's own process."""
         shared = self._shared
         pairs = {
             peer: (record.measured_before, record.measured)

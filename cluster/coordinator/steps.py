@@ -1,9 +1,4 @@
-"""One view change after another until the cluster has the slots that are wanted; each is worked out when it begins.
-
-go_on     starts newcomers; when they are ready it begins a view change, or asks clients of leavers to move
-answered  takes the slices' answers; the last one of a phase begins the next. The decision is on disk before it is sent
-give_up   aborts the view change unless it is decided; the cluster then keeps the slots that it has
-"""
+"""Runs view changes one at a time until the cluster reaches its target. Each is planned only when it starts."""
 
 from __future__ import annotations
 
@@ -25,7 +20,7 @@ from cluster.view.assignment import arrange
 
 
 class Steps:
-    """Changes the view. _due: whether the next view change waits for the next Tick."""
+    """Starts, advances and aborts view changes. A commit decision is persisted before it is sent."""
 
     def __init__(
         self,
@@ -44,10 +39,8 @@ class Steps:
         self._waves = waves
         self._due = False
 
-    # Beginning ---------------------------------------------------------------------------------------------------
-
     def go_on(self) -> None:
-        """Begin the next step towards the target, unless one is under way or something is still missing for it."""
+        """Start the next step towards the target, unless a step is running or a prerequisite is missing."""
         shared = self._shared
         if shared.state is not State.SERVING or shared.view is None:
             return
@@ -72,7 +65,7 @@ class Steps:
             self._begin(view)
 
     def _next_view(self, newcomers: Sequence[Peer], leavers: Sequence[Peer], owners: bytes) -> View | None:
-        """Return the next view; None while clients have to move away first from connection points that leave."""
+        """Return the next view, or None while clients must first migrate from leaving connection points."""
         shared = self._shared
         before = shared.in_force
         full = self._leavers.full(leavers)
@@ -90,7 +83,7 @@ class Steps:
         self._leavers.move_clients(full)
         if not self._leavers.take_moved(full):
             return None
-        # The same view under a new number: when that change is over, all notifications for moved clients have arrived.
+        # Changing only the epoch flushes the notifications that are in flight to migrated clients.
         return View(Epoch(shared.memory.epoch + 1), before.members, before.owners)
 
     def _begin(self, view: View) -> None:
@@ -105,9 +98,7 @@ class Steps:
         shared.out += shared.transition.start()
 
     def take_up(self, peers: tuple[Peer, ...], reason: str) -> None:
-        """Finish the view change that was under way when the coordinator crashed: complete it if it was decided, and
-        abort it otherwise. peers: the slices that take part. reason: for the abort.
-        """
+        """Finish the view change that a coordinator crash interrupted: complete it if committed, else abort it."""
         shared = self._shared
         before = after = shared.in_force
         undecided = self.undecided
@@ -119,19 +110,16 @@ class Steps:
 
     @property
     def undecided(self) -> bool:
-        """Whether a view change had begun, and was not decided, when the coordinator crashed."""
+        """Whether the coordinator crashed during a view change that it had not committed."""
         return self._shared.memory.epoch > self._shared.in_force.epoch
 
     def abandon(self, reason: str) -> None:
-        """Give up the operation whose view change was not decided when the coordinator crashed."""
+        """Abort the operation whose view change was uncommitted when the coordinator crashed."""
         self._operations.steps_for()
         self.want_what_is(reason)
 
-    # Phases ------------------------------------------------------------------------------------------------------
-
     def answered(self, peer: Peer, message: Any) -> None:
-        """Take a slice's answer to the view change; the last one of a phase begins the next. Without one it is
-        ignored."""
+        """Record a slice's reply to the view change, if one is running, and advance the phase after the last reply."""
         shared = self._shared
         transition = shared.transition
         if transition is None:
@@ -140,10 +128,7 @@ class Steps:
         self._ended(transition, transition.answered(peer, message))
 
     def left(self, peer: Peer) -> None:
-        """Wait no longer for a slice that has delivered everything and leaves.
-
-        After a crash of the coordinator such slices may be among those that a view change waits for.
-        """
+        """Stop waiting for a slice that has left. A view change resumed after a crash may include such slices."""
         transition = self._shared.transition
         if transition is not None:
             transition.now_ms = self._shared.now_ms
@@ -164,13 +149,13 @@ class Steps:
                 pass
 
     def _decide(self, transition: Transition) -> None:
-        """Put the new view in force. From here the change is completed, whatever fails."""
+        """Commit the new view. From this point the view change completes despite any failure."""
         shared = self._shared
         members = {member.peer for member in transition.after.members}
         leavers = [member for member in transition.before.members if member.peer not in members]
         shared.memory.view = transition.after.install()
         shared.memory.leaving = [*shared.memory.leaving, *leavers]
-        self._operations.steps_for()  # a later operation may have taken over since it began
+        self._operations.steps_for()  # a later operation may have taken over this view change
         if not self._operations.account(transition, committed=True):
             shared.remember()
         shared.out += transition.commit()
@@ -178,7 +163,7 @@ class Steps:
         self._roster.let_in([slot for slot in shared.view.connection_points if slot not in former.connection_points])
 
     def _over(self, transition: Transition) -> None:
-        """End the view change; begin the next one at once, or on the next Tick if the queues should run empty first."""
+        """End the view change, and start the next one: immediately, or on the next Tick to let the queues drain."""
         shared = self._shared
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
@@ -187,32 +172,29 @@ class Steps:
         self._leavers.see_off()
         self._waves.over(transition)
         if not committed:
-            self.go_on()  # towards a target that was set meanwhile
+            self.go_on()  # a new target may have been set in the meantime
             return
         self._due = self._waves.pause and shared.memory.strategy == "waves" and transition.groups > 0
         if not self._due:
             self.go_on()
 
     def _enter(self, transition: Transition, *, committed: bool) -> None:
-        """Enter the view change in the history and the metrics, unless it only finished one from before a crash."""
+        """Record the view change in the history and metrics, unless it merely completed one after a crash."""
         if transition.before is transition.after:
             return
         self._operations.account(transition, committed=committed)
         moved = (transition.groups, transition.entries, transition.bytes)
         self._shared.ledger.transition(transition.times.spent_ms, *moved, committed=committed, over=transition.over)
 
-    # Giving up ---------------------------------------------------------------------------------------------------
-
     def failed(self, peer: Peer, message: Failed) -> None:
-        """Abort the view change, as a slice says that it cannot do its part."""
+        """Abort the view change because a slice has reported a failure."""
         transition = self._shared.transition
         reason = None if transition is None else transition.failed(peer, message)
         if reason is not None:
             self.give_up(reason)
 
     def give_up(self, reason: str) -> None:
-        """Abort the operation, and its view change unless that is decided. Newcomers are stopped. reason: for
-        people."""
+        """Abort the operation and any uncommitted view change, and stop the slices that were started for it."""
         shared = self._shared
         self._operations.end("aborted", reason)
         transition = shared.transition
@@ -226,7 +208,7 @@ class Steps:
             self._over(transition)
 
     def want_what_is(self, reason: str) -> None:
-        """Abort the operation, and make the present slots the target; a decided view change is completed first."""
+        """Abort the operation and make the current slots the target. A committed view change still completes."""
         self._operations.end("aborted", reason)
         self._stay()
 
@@ -239,9 +221,10 @@ class Steps:
         shared.remember()
 
     def cut_off(self, reason: str) -> None:
-        """End the view change because slices have died: the recovery that follows takes its place.
+        """End the view change because slices have died and a recovery supersedes it.
 
-        One that is not decided is aborted with its operation. Newcomers are stopped, and started again afterwards.
+        An uncommitted view change is aborted together with its operation. Slices not yet in the view are stopped, and
+        restarted after the recovery if they are still needed.
         """
         self._newcomers.deadline_ms = None
         transition = self._shared.transition
@@ -251,10 +234,8 @@ class Steps:
             transition, self._shared.transition = self._shared.transition, None
             self._enter(transition, committed=transition.decided)
 
-    # Time --------------------------------------------------------------------------------------------------------
-
     def watch(self) -> None:
-        """Give up what waits for lost slices, or has waited too long."""
+        """Abort an operation that depends on a lost slice, or whose view change has timed out."""
         shared = self._shared
         transition = shared.transition
         if transition is None:
@@ -276,7 +257,7 @@ class Steps:
                 self.give_up(f"no answer within {limit_ms} ms from {waits}")
 
     def take_due(self) -> None:
-        """Begin the view change that waited for this Tick, if there is one."""
+        """Start the view change that was deferred to this Tick, if any."""
         if self._due:
             self._due = False
             self.go_on()

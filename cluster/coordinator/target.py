@@ -1,7 +1,7 @@
-"""The target, which is the slots that the cluster is to have, and the next view on the way to it.
+"""Computes the scaling target (the desired slots) and the next view towards it.
 
-Reaching a target may take several views, as with the strategy `waves` each moves some of the key groups only. The first
-of them has all newcomers, so that later ones change nothing but owners; the last one is without the leavers.
+The `waves` strategy moves only some key groups per view, so a target may take several views. The first view adds all
+new slices, the following views only reassign key groups, and the last view removes the leaving slices.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from cluster.view.assignment import Grid, starting_tables
 from cluster.wire.columns import Column
 
 Slots = dict[str, list[int]]
-"""Per layer the slots that are wanted, ascending."""
+"""The slot numbers of each layer, in ascending order."""
 
 PLURALS = {
     "connection_points": "connection_point",
@@ -30,19 +30,19 @@ PLURALS = {
     "exit_points": "exit_point",
 }
 COPIES = "matcher_copies"
-"""The name of the number of copies, in requests and in the configuration."""
+"""The key for the number of matcher copies, in requests and in the configuration."""
 
 
 class TargetError(KittiwakeError):
-    """An operator's request cannot be done; the text says why."""
+    """An operator request cannot be executed."""
 
 
 class Target(NamedTuple):
-    """The slots that the cluster is to have."""
+    """The slots that a scaling operation should end with."""
 
     slots: Slots
     grid: Grid
-    """The matchers among them, by copy."""
+    """The matcher slots, by copy."""
 
     @property
     def shape(self) -> tuple[int, int]:
@@ -51,7 +51,7 @@ class Target(NamedTuple):
 
 
 def slots_of(view: View) -> Slots:
-    """Return the slots that the view has."""
+    """Return the view's slots by layer."""
     return {layer: list(view.slots(layer)) for layer in DATA_LAYERS}
 
 
@@ -71,12 +71,14 @@ def target_of(view: View) -> Target:
 def wanted_target(
     present: Target, counts: Mapping[str, object], replaced: Sequence[Sequence[object]], taken: Collection[Peer]
 ) -> Target:
-    """Return the target of a request: counts by layer (`matchers: 3`), and slices to be replaced (`[matcher, 2]`).
+    """Return the target for a `scale` request. Raises TargetError if the request is invalid.
 
-    `matchers` counts the partitions, that is the matchers of each copy, and `matcher_copies` the copies. Growing takes
-    the lowest free slots, shrinking the highest ones away; `taken` are not free, though not in `present`.
+    Growing a layer uses its lowest free slots, and shrinking removes its highest slots.
 
-    Raises: TargetError.
+    Args:
+        counts: The layer sizes. `matchers` is the number of matchers per copy, and `matcher_copies` the copies.
+        replaced: The slices to replace, such as `["matcher", 2]`.
+        taken: Slots outside `present` that are not free.
     """
     sizes = {name: len(present.slots[layer]) for name, layer in PLURALS.items()}
     sizes["matchers"], sizes[COPIES] = present.shape
@@ -115,7 +117,7 @@ def wanted_target(
 
 
 def _take_free(layer: str, held: set[Peer], count: int) -> list[int]:
-    """Return so many of the lowest free slots, and add them to `held`. Raises: TargetError if there are fewer."""
+    """Return the `count` lowest free slots and add them to `held`. Raises TargetError if too few are free."""
     found = list(islice((slot for slot in range(MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
     if len(found) < count:
         raise TargetError(
@@ -134,12 +136,13 @@ def next_view(
     full: Collection[int],
     groups: int,
 ) -> View | None:
-    """Return the next view on the way, None if there is none to be made now.
+    """Return the next view towards the target, or None if nothing can change now.
 
-    owners:    where the key groups are to be in the end.
-    newcomers: members for the wanted slots that the view does not have.
-    full:      slots of connection points that still have clients; they stay.
-    groups:    how many key groups may move. Each of them moves in all copies at once.
+    Args:
+        owners: The final assignment of key groups.
+        newcomers: The members to add.
+        full: The slots of connection points that must stay because they still have clients.
+        groups: The maximum number of key groups to move. Each moves in all copies at once.
     """
     now, final = starting_tables(view.owners, wanted.grid), tables_of(owners)
     moves = _spread(now, final)
@@ -155,7 +158,7 @@ def next_view(
 
 
 def _spread(before: Column, after: Column) -> list[int]:
-    """Return the key groups whose owners differ, ordered so that any few burden all sources and targets alike."""
+    """Return the key groups that change owner, ordered so that any prefix loads all sources and targets evenly."""
     differs = before != after
     groups = np.flatnonzero(differs.any(axis=0))
     copies = differs.argmax(axis=0)[groups]

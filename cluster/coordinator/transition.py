@@ -1,13 +1,13 @@
-"""One view change: its phases, who is told what, and who must answer before the next phase begins.
+"""The phases of a view change, which is a two-phase commit.
 
-    PREPARING    Prepare to all, until all are Prepared
-    COPYING      Begin to access points and exit points, until matchers and exit points are Ready
-    SWITCHING    the decision on disk, then Commit to all, until all say EpochDone
-    RETIRING     Retire to all, until all are Settled
-    ABORTING     Abort to all, until all that are left are Settled
+    PREPARING    send Prepare to all slices, and wait for Prepared
+    COPYING      send Begin to access points and exit points, and wait for Ready from matchers and exit points
+    SWITCHING    persist the decision, send Commit to all slices, and wait for EpochDone
+    RETIRING     send Retire to all slices, and wait for Settled
+    ABORTING     send Abort to all slices, and wait for Settled from the reachable ones
 
-Until the decision is on disk anything that goes wrong leads to ABORTING; after it the change goes on until it is
-through, across failures of the coordinator as well. That is two-phase commit; the log is the coordinator's memory.
+Any failure before the decision is persisted aborts the change. After that, the change completes even if the coordinator
+crashes.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from cluster.view.assignment import moved_groups
 
 
 class TransitionPhase(Enum):
-    """Where a view change is; the values name the durations in the history."""
+    """The phase of a view change. The values label the phase durations in the history."""
 
     PREPARING = "prepare"
     COPYING = "copy"
@@ -63,17 +63,14 @@ ANSWERS: dict[TransitionPhase, type[Message]] = {
 
 @dataclass(slots=True)
 class Transition:
-    """The change from view `before` to view `after`.
-
-    peers:  the roles of either view, and those that are to hear of its end besides.
-    park:   the paper's aligned protocol.
-    times:  how long each phase took. reason: why it was aborted.
-    """
+    """The state of the change from view `before` to view `after`."""
 
     before: View
     after: View
     peers: tuple[Peer, ...]
+    """The slices of both views, plus any others that must learn the outcome."""
     park: bool
+    """Whether access points buffer traffic until the commit (the `stop_swap` strategy)."""
     now_ms: int
     phase: TransitionPhase = TransitionPhase.PREPARING
     waiting: set[Peer] = field(default_factory=set)
@@ -88,67 +85,64 @@ class Transition:
 
     @property
     def epoch(self) -> int:
-        """The number of the view that is to come."""
+        """The epoch of the new view."""
         return self.after.epoch
 
     @property
     def groups(self) -> int:
-        """How many key groups move."""
+        """The number of key groups that move."""
         return len(moved_groups(self.before.owners, self.after.owners))
 
     @property
     def decided(self) -> bool:
-        """Whether the new view is in force, so that the change cannot be aborted any more."""
+        """Whether the new view is committed, so that the change can no longer be aborted."""
         return self.phase in (TransitionPhase.SWITCHING, TransitionPhase.RETIRING, TransitionPhase.COMMITTED)
 
     @property
     def over(self) -> bool:
-        """Whether the change has ended, completed or aborted."""
+        """Whether the change has completed or has finished aborting."""
         return self.phase in (TransitionPhase.COMMITTED, TransitionPhase.ABORTED)
 
     def start(self) -> list[Instruction]:
-        """Begin PREPARING."""
+        """Enter PREPARING."""
         install = self.after.install()
         return self._enter(
             TransitionPhase.PREPARING, self.peers, Prepare(install.epoch, install.members, install.owners)
         )
 
     def copy(self) -> list[Instruction]:
-        """Begin COPYING: everyone is prepared."""
+        """Enter COPYING, after all slices have prepared."""
         workers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
         begin = Begin(self.epoch, self.park)
         told = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
         return self._enter(TransitionPhase.COPYING, workers, begin, told)
 
     def commit(self) -> list[Instruction]:
-        """Begin SWITCHING: the decision is on disk."""
+        """Enter SWITCHING, after the decision has been persisted."""
         return self._enter(TransitionPhase.SWITCHING, self.peers, Commit(self.epoch))
 
     def retire(self) -> list[Instruction]:
-        """Begin RETIRING: nothing of the former epoch is left."""
+        """Enter RETIRING, after all messages of the old epoch have been processed."""
         return self._enter(TransitionPhase.RETIRING, self.peers, Retire(self.epoch))
 
     def abort(self, reason: str, gone: Iterable[Peer]) -> list[Instruction]:
-        """Begin ABORTING. The change must not be decided. gone: slices whose answer is not waited for."""
+        """Enter ABORTING, without waiting for the slices in `gone`. The change must not be committed."""
         assert not self.decided, f"epoch {self.epoch} is decided and cannot be aborted"
         self.reason = reason
         lost = set(gone)
         left = [peer for peer in self.peers if peer not in lost]
-        # It goes to the lost ones too, as they may still run.
+        # Lost slices also receive Abort, because they may still be running.
         out = self._enter(TransitionPhase.ABORTING, left, Abort(self.epoch), self.peers)
         self._finish_if_done()
         return out
 
     def without(self, peer: Peer) -> TransitionPhase | None:
-        """Take a slice out of the change, as it has left, or has died while the change is aborted.
-
-        Returns the phase that has ended with that, None if it goes on.
-        """
+        """Stop waiting for a slice that has left or died. Return the phase that this completes, or None."""
         self.peers = tuple(one for one in self.peers if one != peer)
         return self._heard(peer) if peer in self.waiting else None
 
     def answered(self, peer: Peer, message: Message) -> TransitionPhase | None:
-        """Take an answer; return the phase that has ended with it, None while others are waited for."""
+        """Record a slice's reply. Return the phase that it completes, or None."""
         if getattr(message, "epoch", None) != self.epoch or not isinstance(message, ANSWERS[self.phase]):
             return None
         if isinstance(message, Ready) and peer in self.waiting:
@@ -165,7 +159,7 @@ class Transition:
         return ended
 
     def failed(self, peer: Peer, message: Failed) -> str | None:
-        """Return why this cannot go on, None if the message is of another epoch or it is too late."""
+        """Return the reason to abort, or None if the failure is from another epoch or comes too late."""
         if message.epoch != self.epoch or self.decided or self.phase is TransitionPhase.ABORTING:
             return None
         return f"{peer}: {message.reason}"

@@ -1,11 +1,10 @@
-"""Hands the users to the connection points, and knows where which version holds.
+"""Distributes the user list to the connection points, and tracks the version that each has applied.
 
-The document with the users comes from `kittiwake up`, which reads the file, and from `kittiwake user`. It is on disk
-before a connection point gets it: so a coordinator that takes over has it, and a connection point that joins meanwhile
-gets the newest version before its first client.
+The list comes from `kittiwake up` or `kittiwake user`. It is persisted before it is distributed, so it survives a
+coordinator failover, and a joining connection point receives the latest version before its first client.
 
-A cluster that starts lets nobody in before it has been told who the users are: what is on disk may be older than the
-file. That is `memory.users` being None.
+A starting cluster refuses clients until it receives the list, because the persisted list may be older than the users
+file.
 """
 
 from __future__ import annotations
@@ -23,18 +22,16 @@ from cluster.messages import CONNECTION_POINT, Peer, Users, UsersInForce
 
 
 class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The arguments of the operators' request `users`; without any it only asks how far the users are in force.
-
-    document: the users, as the message `Users` has them; empty for a cluster without users.
-    failed:   why the file with the users cannot be read; "" if it can. None says nothing about it.
-    """
+    """The arguments of the `users` operator request. An empty request only queries the distribution status."""
 
     document: bytes | None = None
+    """The encoded user list; empty for a cluster without authentication."""
     failed: str | None = None
+    """The error from reading the users file. "" clears the previous error, and None keeps it."""
 
 
 class UserDistribution:
-    """Takes new versions, and counts the connection points at which the newest one holds."""
+    """Accepts new versions of the user list, and tracks their distribution."""
 
     def __init__(self, shared: SharedState, roster: Roster, conditions: ConditionKeeper) -> None:
         self._shared = shared
@@ -42,9 +39,11 @@ class UserDistribution:
         self._conditions = conditions
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
-        """Answer an operator's request.
+        """Serve the `users` operator request.
 
-        Raises: msgspec.DecodeError for malformed arguments; TargetError if they would open a cluster that has users.
+        Raises:
+            TargetError: The request would disable authentication on a running cluster.
+            msgspec.DecodeError: The arguments are malformed.
         """
         request = msgspec.json.decode(arguments or b"{}", type=UsersRequest)
         if request.failed is not None:
@@ -54,10 +53,10 @@ class UserDistribution:
         return self.state()
 
     def state(self) -> dict[str, Any]:
-        """Return the newest version, and the connection points at which it does not hold yet.
+        """Return the latest version of the user list, and the connection points that have not applied it.
 
-        version: 0 without users; None if the cluster has just started and was not told. A connection point that has
-        died is waited for until another process has its place: its disk says what its durable sessions receive.
+        The version is 0 without authentication, and None until a starting cluster receives the list. A dead connection
+        point counts as waiting until it is replaced, because its durable sessions still have the old permissions.
         """
         shared = self._shared
         users = shared.memory.users
@@ -76,7 +75,7 @@ class UserDistribution:
         }
 
     def in_force(self, peer: Peer, message: UsersInForce) -> None:
-        """Take note that a version holds at a connection point."""
+        """Record that a connection point has applied a version of the user list."""
         record = self._shared.records[peer]
         record.users_version = max(record.users_version, message.version)
 

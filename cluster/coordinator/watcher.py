@@ -1,5 +1,7 @@
-"""What follows when time passes, a lane breaks or a process dies. A slice is lost while it cannot be reached, and dead
-when its supervisor says so or nothing was heard of it for `role_lost_ms`."""
+"""Failure detection and timeouts.
+
+A slice is lost while it is unreachable, and dead once its supervisor reports so or it is silent for `role_lost_ms`.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +16,11 @@ from cluster.coordinator.steps import Steps
 from cluster.messages import Peer
 
 STALL_MS = 250
-"""Ticks come every 50 ms. After a longer gap the coordinator itself did not run, and no slice counts as silent for
-it."""
+"""Ticks arrive every 50 ms. A gap above this limit is a coordinator stall, and does not count as slice silence."""
 
 
 class SliceWatcher:
-    """Finds slices that are lost or dead, and has them replaced or what waits for them given up."""
+    """Detects lost and dead slices, starts their replacement, and aborts operations that depend on them."""
 
     def __init__(
         self,
@@ -40,17 +41,17 @@ class SliceWatcher:
         self._arrivals = arrivals
 
     def tick(self, now_ms: int) -> None:
-        """Set the time, and do what is due."""
+        """Advance the clock, and handle expired timeouts."""
         shared = self._shared
         if not shared.now_ms:
-            # The first Tick: messages that came before it have the time 0, which was not known then.
+            # This is the first Tick, so earlier messages were stamped with time 0.
             for record in shared.records.values():
                 record.heard_ms = now_ms
             if shared.recovery is not None:
                 shared.recovery.begin(now_ms)
         stalled_ms = now_ms - shared.now_ms
         if stalled_ms > STALL_MS:
-            # The coordinator did not run; what the slices have sent meanwhile is still to be read.
+            # The coordinator stalled, so the slices' heartbeats may still be unread.
             for record in shared.records.values():
                 record.heard_ms = min(record.heard_ms + stalled_ms, now_ms)
         shared.now_ms = now_ms
@@ -69,14 +70,14 @@ class SliceWatcher:
         self._steps.take_due()
 
     def lane(self, peer: Peer, *, up: bool) -> None:
-        """Take note that the lane to a slice is up or down."""
+        """Record that the lane to a slice is up or down."""
         self._shared.records[peer].connected = up
         if not up:
             self._shared.out += self._questions.lost(peer)
         self._watch()
 
     def loads(self) -> None:
-        """Give all starting processes more time, as one of them makes progress: on a busy machine they take turns."""
+        """Extend all start timeouts when one process makes progress, because starting processes compete for CPU."""
         shared = self._shared
         for record in shared.records.values():
             if record.join is None:
@@ -84,7 +85,7 @@ class SliceWatcher:
         self._newcomers.patience()
 
     def not_started(self, peer: Peer, reason: str) -> None:
-        """Try again, or give up the operation, as a process could not be started or has died before it joined."""
+        """Handle a process that failed before joining: retry during a recovery, otherwise abort the operation."""
         shared = self._shared
         if shared.recovery is not None and peer in shared.recovery.replaced:
             shared.recovery.failed(peer, reason)
@@ -92,14 +93,14 @@ class SliceWatcher:
             self._steps.give_up(f"{peer} could not be started: {reason}")
 
     def died(self, peer: Peer, reason: str) -> None:
-        """Replace a slice whose process has ended, or give up the operation if it was a newcomer."""
+        """Replace a dead slice, or abort the operation if the slice was not yet in the view."""
         shared = self._shared
         record = shared.records[peer]
         if shared.state is State.RESUMING:
             record.dead = True
             self._arrivals.resume()
         elif shared.state is not State.SERVING:
-            pass  # while the cluster starts or stops, the command that does it sees the death itself
+            pass  # during startup and shutdown, the launching command detects the death itself
         elif not shared.in_view(peer):
             self._steps.give_up(f"{peer} lost: {reason}")
         elif record.join is None:
@@ -108,7 +109,7 @@ class SliceWatcher:
             self._recoveries.replace([peer], f"{peer} lost: {reason}")
 
     def _watch(self) -> None:
-        """Replace slices that have been silent for too long, and let view changes look after lost ones."""
+        """Replace slices that have been silent for too long, and abort view changes that depend on lost slices."""
         shared = self._shared
         if shared.state is not State.SERVING:
             return

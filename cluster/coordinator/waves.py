@@ -1,11 +1,11 @@
-"""How many key groups move in one view change, and whether the next one begins at once.
+"""Adapts the number of key groups per view change (a wave) to the load.
 
-The markers of a view change travel behind the data, so a slow switch means long queues. Then the next view change moves
-half as many key groups, and begins a Tick later, so that the queues run empty. After a quick switch it begins at once
-and moves twice as many, up to what is configured.
+View change markers queue behind data, so a slow switch indicates long queues. The next wave is then halved, and delayed
+by one Tick to let the queues drain. After a fast switch, the next wave starts immediately at twice the size, up to the
+configured limit.
 
-Waves that only fill new copies are limited by their bytes alone. No publication waits for a matcher that is being
-filled, and it adds no capacity before it is complete, so small waves would only prolong an overload.
+Waves that only fill new copies are limited by bytes alone. A filling matcher delays no publication and adds no capacity
+until it is complete, so small waves would only prolong an overload.
 """
 
 from __future__ import annotations
@@ -18,22 +18,20 @@ SMALLEST_WAVE = 8
 
 
 class Waves:
-    """Sets the size of each view change by how the one before went.
-
-    _groups: how many key groups the next one may move. pause: whether it waits for the next Tick.
-    """
+    """Sizes each view change by the duration of the previous one."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self._groups = shared.settings.wave_groups
         self.pause = False
+        """Whether the next view change waits for the next Tick."""
 
     def begin(self) -> None:
-        """Begin a new operation with waves of the configured size."""
+        """Reset the wave size for a new operation."""
         self._groups = self._shared.settings.wave_groups
 
     def over(self, transition: Transition) -> None:
-        """Set the size of the next view change, and its pause, by how long the switch of this one took."""
+        """Adjust the size and delay of the next wave to the duration of this view change's switch phase."""
         settings = self._shared.settings
         switch_ms = transition.times.spent_ms.get(TransitionPhase.SWITCHING.value, 0)
         self.pause = switch_ms > settings.slow_switch_ms
@@ -43,7 +41,7 @@ class Waves:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
     def groups(self, strategy: str, owners: bytes) -> int:
-        """Return how many key groups the next view change may move. owners: the operation's final tables."""
+        """Return the maximum number of key groups for the next wave. `owners` is the operation's final assignment."""
         if strategy != "waves":
             return KEY_GROUPS
         view = self._shared.in_force
@@ -55,7 +53,7 @@ class Waves:
         return max(min(KEY_GROUPS if only_fills else self._groups, by_bytes), 1)
 
     def subscription_bytes(self) -> int:
-        """Return the bytes of one copy of all subscriptions, by the matchers' last heartbeats."""
+        """Return the size of one copy of all subscriptions, according to the matchers' latest heartbeats."""
         view = self._shared.in_force
         peers = view.copies[view.serving[0]].peers
         return sum(self._shared.records[peer].counters.get("subscription_bytes", 0) for peer in peers)
