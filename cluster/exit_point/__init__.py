@@ -1,14 +1,13 @@
-"""An exit point joins the matchers' answers and releases each publication once, in its publisher's order. In reading
-order:
+"""The exit point merges the matchers' results, and releases each publication once, in its publisher's order.
 
-    machine     joins answers, leaves out doubles, releases publications in order
-    shared_groups  which member of a shared subscription gets a publication
-    deliveries  the notifications of a batch, for each connection point
-    join        joins the matchers' answers with numpy, and splits them by connection point
-    small_join  the same for a few notifications, without the fixed cost of numpy
-    settlement  which released runs are done, and who is told
-    handover    publishers move to another exit point in a view change
-    written     which released publications go to the matched output, and which are there already
-    marks       how far each publisher is written there
-    matched     the record of a batch for the matched output, and its rows
+machine        the state machine: ordering, deduplication and view changes
+shared_groups  picks one member of each shared subscription
+deliveries     builds one Deliver message per connection point
+join           merges the matchers' results with numpy
+small_join     the same in plain Python, for small batches
+settlement     acknowledges delivered runs
+handover       moves publishers between exit points in a view change
+written        writes released publications to the matched output exactly once
+marks          each publisher's watermark in the matched output
+matched        decodes the records of the matched output into rows
 """

@@ -1,8 +1,7 @@
-"""The notifications of a batch, one message for each connection point that has clients among them.
+"""Builds a batch's Deliver messages, one for each connection point that has a matching client.
 
-The matchers' answers are ordered by publication, and a Deliver by client. `join.py` turns one into the other with
-numpy, which costs about 100 microseconds however small the batch is. `small_join.py` gives the same result for a few
-notifications without that cost. Work in Python is done here, once for each run.
+Matcher results are ordered by publication, and a Deliver by client. `join.py` converts between them with numpy, at a
+fixed cost of about 100 microseconds; `small_join.py` avoids that cost for small batches.
 """
 
 from __future__ import annotations
@@ -25,14 +24,12 @@ def deliveries(
     owed: list[Waiting],
     new_tokens: Callable[[list[Waiting]], range],
 ) -> tuple[int, list[tuple[int, Deliver]]]:
-    """Return how many publications are delivered, and each connection point's slot and message.
+    """Return the number of delivered publications, and a (slot, message) pair for each connection point.
 
     Args:
-        runs: The publications of the batch.
-        results: The matchers' answers, by slot.
-        skipped: Publications that are delivered to nobody, counted through the runs.
-        owed: For each run, what will be acknowledged. It is made to wait for each message that names the run.
-        new_tokens: Returns a new token for each of these runs.
+        skipped: The batch positions of publications that must not be delivered.
+        owed: The pending acknowledgement of each run. It is updated to wait for every message that contains the run.
+        new_tokens: Allocates a delivery token for each given run.
     """
     answers = [result for result in results if result.clients]
     if not answers:
@@ -52,7 +49,7 @@ def deliveries(
             pending = owed[at][2]
             pending.waits += 1
             pending.handed += 1
-    # A single reading is confirmed at once: its device may be sending one after the other.
+    # Do not delay the acknowledgement of a lone run: its publisher may be waiting for it to send the next.
     can_wait = len(runs) > 1 and all(map(_can_wait, matched_runs))
     if len(parts) == 1:
         return sum(matched.values()), [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]

@@ -1,18 +1,15 @@
-"""Publishers move between exit points in a view change: one exit point's part in it.
+"""Moves publishers between exit points during a view change.
 
-An exit point remembers the last sequence that it has released of every publisher, and so knows doubles. When exit
-points come or go, some publishers get another one, which must know the same before it releases anything of them:
+An exit point detects duplicates by each publisher's last released sequence. When a publisher moves, its new exit point
+needs that state before it can release the publisher's messages:
 
-    Begin       what is known of publishers that move is copied, a little at a time         -> Ready
-    released    everything of the former epoch is released: send what has changed since the copy, and EpochEnd to the
-                connection points
-    EpochEnded  from all connection points: nothing can overtake what was delivered here, and the new exit points are
-                told that this was all
-    taken       all former exit points have said so
+1. On Begin, the old exit point copies the state of the moving publishers in small batches, and reports Ready.
+2. Once the old epoch is fully released, it sends the state that has changed since, and EpochEnd to connection points.
+3. Once all have replied EpochEnded, its deliveries cannot be overtaken, and it sends a final PublisherStates.
+4. The new exit point takes over when it has the final message from every old exit point.
 
-Runs that were released here and are not acknowledged yet stay here, as their notifications are on their way. The
-publisher's new exit point keeps a place for each among its own, so that acknowledgements keep their order, and is told
-when they are done.
+Released but unacknowledged runs stay at the old exit point, which reports when they complete. The new exit point keeps
+a placeholder for each, so that acknowledgements stay in order.
 """
 
 from __future__ import annotations
@@ -41,30 +38,26 @@ from cluster.view import View
 from cluster.view.routing import exit_point_of
 
 PublisherKey = tuple[str, int]
-"""A publisher and its instance."""
+"""A publisher's name and instance."""
 
 STEP_PUBLISHERS = 500
-"""Looked at in one step, at about 3 microseconds each."""
+"""The number of publishers copied per step, at about 3 microseconds each."""
 
 
 class Pending(msgspec.Struct, gc=False):
-    """A released run that is not acknowledged yet.
-
-    waits:    how many answers are missing: Delivered of connection points, and Stored if the publisher asked for it.
-    client:   the publisher, who gets the acknowledgement. last: its last sequence.
-    rejected: (sequence, reason) of those that are not well-formed.
-    former:   whether the publisher's former exit point has released it, and will say when it is done.
-    outcome:  how many of its publications are matched, not well-formed, and doubles.
-    handed:   how many of the missing answers are connection points'.
-    """
+    """A run of publications that has been released but not yet acknowledged to its publisher."""
 
     waits: int
+    """The number of outstanding replies: Delivered messages, plus Stored if the publisher requested it."""
     client: int
     last: int
     rejected: list[tuple[int, str]]
     former: bool = False
+    """Whether this is a placeholder for a run that the publisher's previous exit point released."""
     outcome: tuple[int, int, int] = (0, 0, 0)
+    """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
+    """The number of outstanding Delivered messages."""
 
 
 REFUSED_BEFORE = "it was refused when it was sent first"
@@ -72,30 +65,25 @@ REFUSED_BEFORE = "it was refused when it was sent first"
 
 @dataclass(slots=True)
 class Publisher:
-    """What an exit point knows of a publisher's instance.
-
-    released: the last sequence that was released.
-    pending:  its runs that are not acknowledged, oldest first.
-    follower: its new exit point, if it has moved to another one.
-    covered:  the last sequence that a record of the matched output covers, or that needs none; -1 if that is not known.
-              Publications that were released beyond it have matched nothing.
-    refused:  the sequences that were rejected and may be sent again, ascending, as uint64.
-    """
+    """An exit point's deduplication and acknowledgement state for one publisher instance."""
 
     released: int = 0
+    """The last released sequence."""
     pending: deque[Pending] = field(default_factory=deque)
     follower: int | None = None
+    """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
+    """The last sequence that the matched output accounts for, or -1 if unknown. Later released ones had no match."""
     refused: array[int] = field(default_factory=lambda: array("Q"))
+    """The rejected sequences that the publisher may still retransmit, in ascending order."""
     first: int = 1
     """The first sequence seen. The outcome of earlier publications was lost in a recovery, or evicted."""
 
     def rejected(self, run: Run, doubles: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
-        """Return which publications of a run are rejected, as (sequence, reason).
+        """Return (sequence, reason) for each rejected publication of a run, given the matchers' rejections in `found`.
 
-        doubles: so many of the first ones were released before. For these the first outcome stands, as what their user
-                 may publish can have changed since. Where that outcome is unknown, the matchers' present one counts.
-        found:   what the matchers reject of the run.
+        The duplicates at the start of the run keep their original outcome if it is known, because the user's permission
+        may have changed since.
         """
         begin = run.first_sequence + doubles
         fresh = [one for one in found if one[0] >= begin]
@@ -114,7 +102,7 @@ class Publisher:
 
 
 Waiting = tuple[PublisherKey, Publisher, Pending]
-"""A run that waits for answers, with its publisher."""
+"""An unacknowledged run, with its publisher."""
 
 
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
@@ -123,12 +111,7 @@ def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherSt
 
 
 class Handover:
-    """The part of the exit point `slot` in the change from `view` to `after`.
-
-    publishers: the exit point's own. Those that move away are taken out, and those that come are put in.
-    released:   whether everything of the former epoch is released.
-    taken:      whether all publishers that come have come.
-    """
+    """One exit point's handover state for the change from `view` to `after`. Modifies `publishers` in place."""
 
     def __init__(self, slot: int, view: View, after: View, publishers: MutableMapping[PublisherKey, Publisher]) -> None:
         self.epoch = after.epoch
@@ -138,43 +121,42 @@ class Handover:
         self._hands_over = view.exit_points != after.exit_points
         former = slot in view.exit_points
         self.released = not former
+        """Whether all publications of the old epoch have been released."""
         connection_points = {*view.connection_points, *after.connection_points}
-        # A view change that changes nothing is there to let everything arrive that is on its way.
+        # A view change with identical members and owners serves to flush the messages in flight.
         only_flushes = view.members == after.members and view.owners == after.owners
         parts = self._hands_over or only_flushes or view.connection_points != after.connection_points
         self._unended = connection_points if former and parts else set()
         self._handed_over = not former
         self._unheard = set(view.exit_points) - {slot} if self._hands_over and slot in after.exit_points else set()
-        self._keys: deque[PublisherKey] | None = None  # still to be copied
+        self._keys: deque[PublisherKey] | None = None  # publishers still to be copied
         self._ready = False
-        self._changed: dict[PublisherKey, None] = {}  # since they were copied
+        self._changed: dict[PublisherKey, None] = {}  # publishers that changed after being copied
         self._coming: dict[PublisherKey, Publisher] = {}
         self._departed: dict[PublisherKey, Publisher] = {}
 
     @property
     def taken(self) -> bool:
-        """Whether everything has come that comes from other exit points."""
+        """Whether all other exit points have finished sending their publishers' state."""
         return not self._unheard
-
-    # What moves away ---------------------------------------------------------------------------------------------
 
     def _follower(self, key: PublisherKey) -> int | None:
         follower = exit_point_of(self._after.exit_points, key[0])
         return None if follower == self._slot else follower
 
     def begin(self, out: list[Instruction]) -> None:
-        """Start the copy."""
+        """Start copying the state of the publishers that move away."""
         if self._keys is None:
             self._keys = deque(self._publishers if self._hands_over and not self.released else ())
             self.step(out)
 
     def touched(self, key: PublisherKey) -> None:
-        """Take note that more of a publisher is released, so that its state is sent once more."""
+        """Mark a publisher's state as changed, so that it is sent again."""
         if self._hands_over and not self.released:
             self._changed[key] = None
 
     def step(self, out: list[Instruction]) -> bool:
-        """Copy a little; return whether there is more to do at once."""
+        """Copy the next batch of publisher states, and return whether more remain."""
         if self._keys is None or self._ready:
             return False
         states: dict[int, list[PublisherState]] = {}
@@ -195,7 +177,7 @@ class Handover:
         return bool(self._keys)
 
     def release(self, out: list[Instruction]) -> None:
-        """Begin to hand over: everything of the former epoch has been released and sent on."""
+        """Start the final handover, after all publications of the old epoch have been released."""
         self.released = True
         if self._hands_over:
             self._part(out)
@@ -205,7 +187,7 @@ class Handover:
             self._hand_over(out)
 
     def _part(self, out: list[Instruction]) -> None:
-        """Send the states that have changed since the copy, and take out the publishers that move."""
+        """Send the states that changed after the copy, and remove the publishers that move away."""
         states: dict[int, list[PublisherState]] = {}
         for key in list(self._publishers):
             follower = self._follower(key)
@@ -221,13 +203,13 @@ class Handover:
             out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, some, False)))
 
     def epoch_ended(self, connection_point: int, out: list[Instruction]) -> None:
-        """Take the EpochEnded of a connection point: it has everything of the former epoch."""
+        """Record that a connection point has received all notifications of the old epoch."""
         self._unended.discard(connection_point)
         if not self._unended and self.released:
             self._hand_over(out)
 
     def _hand_over(self, out: list[Instruction]) -> None:
-        """Tell the exit points that follow that they have everything."""
+        """Notify the new view's exit points that this exit point's handover is complete."""
         if self._handed_over:
             return
         self._handed_over = True
@@ -236,13 +218,10 @@ class Handover:
                 if slot != self._slot:
                     out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, [], True)))
 
-    # What comes --------------------------------------------------------------------------------------------------
-
     def arrived(self, slot: int, message: PublisherStates) -> dict[PublisherKey, Publisher]:
-        """Take states from a former exit point. They take effect together, when all former exit points have sent all.
+        """Buffer publisher states from an old exit point. Once all have arrived, install and return the publishers.
 
-        Returns the publishers that have come, then, and nothing before. Until then nothing may be acknowledged for
-        them, as acknowledgements of the former exit point may still be on their way.
+        Acknowledging these publishers any earlier could overtake acknowledgements from their old exit point.
         """
         for state in message.states:
             coming = self._coming.setdefault((state.publisher, state.instance), Publisher())
@@ -259,11 +238,11 @@ class Handover:
         return {}
 
     def coming_or_departed(self, key: PublisherKey) -> Publisher:
-        """Return a publisher that moves and has pending runs."""
+        """Return the state of an incoming or outgoing publisher that has unacknowledged runs."""
         return self._coming[key] if key in self._coming else self._departed[key]
 
     @property
     def finished(self) -> bool:
-        """Whether everything is handed over and taken, and no departed publisher is owed anything."""
+        """Whether the handover is complete in both directions, and no outgoing publisher has unacknowledged runs."""
         departing = any(publisher.pending for publisher in self._departed.values())
         return self._handed_over and self.taken and not departing

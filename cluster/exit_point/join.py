@@ -1,14 +1,13 @@
-"""Joins the matchers' answers about a batch with numpy, and splits the result by connection point.
+"""Merges the matchers' results for a batch with numpy, and splits them by connection point.
 
-The answers are concatenated into one table with a row for each publication, client and matcher. One sort orders the
-rows by client and publication. A client's key begins with the slot of its connection point, so each message is then a
-stretch of every column. Rows of one client and publication become one notification, with the subscription numbers in
-the order of the matchers.
+The results are concatenated into one row per publication, client and matcher, and sorted by client and publication. A
+client key starts with its connection point's slot, so each message is a contiguous segment of every column. Rows with
+the same client and publication merge into one notification, with subscription numbers in matcher order.
 
-A message normally holds only the publications that its clients get. If every connection point needs most of them,
-all messages share one table of publications: sending a few too many costs less than selecting them for each.
+A message normally contains only its own clients' publications. If every connection point needs most publications, all
+messages share one publication table, which is cheaper than selecting publications for each.
 
-A *place* is the position of a publication in the batch, counted through the runs.
+A *place* is the index of a publication in the batch, counted across all runs.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Resul
 from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
 SHARED_FROM = 0.5
-"""If every connection point has so many notifications for each delivered publication, all get the same publications."""
+"""Messages share one publication table if each has at least this many notifications per delivered publication."""
 _I64 = np.dtype("<i8")
 
 
 class Part(NamedTuple):
-    """What one connection point gets."""
+    """One connection point's share of a batch's notifications."""
 
     slot: int
     runs: list[int]
@@ -39,7 +38,7 @@ class Part(NamedTuple):
 
 
 Joined = tuple[dict[int, int], list[Part]]
-"""How many publications of each run are delivered, by ascending index and without zeros; the parts, by slot."""
+"""The nonzero count of delivered publications by ascending run index, and the parts in slot order."""
 
 
 class _Rows(NamedTuple):
@@ -54,7 +53,7 @@ class _Rows(NamedTuple):
         matches = self.matches.take(order)
         hits = order
         if len(self.numbers) > len(self.matches) and len(order):
-            # As `ranges`, in half the time: no row is empty, so each begins with a jump and goes on in steps of 1.
+            # Twice as fast as `ranges`: no row is empty, so the indexes are a cumulative sum of jumps and ones.
             last = self.matches.cumsum(dtype=_I64).take(order) - 1
             ends = matches.cumsum(dtype=_I64)
             jumps = last - matches + 1
@@ -89,7 +88,7 @@ def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -
 
 
 class _Publications:
-    """The publications of a batch by place: the index of each one's `run`, its `sequence`, and its bytes."""
+    """The run index, sequence and payload of each publication in a batch, indexed by batch position."""
 
     def __init__(self, runs: list[Run], answers: Sequence[Result], places: Column) -> None:
         counts = np.array([run.count for run in runs])
@@ -98,7 +97,7 @@ class _Publications:
         self._lengths = b"".join([answer.lengths for answer in answers])
         self._payload = b"".join([answer.payload for answer in answers])
         self._is_one_answer = len(answers) == 1
-        # Several matchers may have sent a publication. Their copies are equal, so any one will do.
+        # Several matchers may have sent the same publication. Any of the copies can be used.
         self._source = np.empty(len(self.run), _I64)
         self._source[places] = np.arange(len(places))
 
@@ -106,7 +105,7 @@ class _Publications:
         return u32(self._lengths)[self._source[places]]
 
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
-        """Return the joined bytes of each stretch of `places` between two bounds; a stretch is ascending."""
+        """Return the concatenated payloads of each segment of `places`. Each segment must be ascending."""
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)
@@ -115,7 +114,7 @@ class _Publications:
 
 
 def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Run], batch: _Publications) -> _Rows:
-    """Return a row for each hit, without the members of shared groups that are not chosen."""
+    """Return one row per hit, keeping only the chosen member of each shared group."""
     place, client = rows.place.repeat(rows.matches), rows.client.repeat(rows.matches)
     kept = chosen_hits(
         client << SUBSCRIPTION_BITS | rows.numbers,
@@ -131,18 +130,18 @@ def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Ru
 
 
 def _order(client: Column, place: Column, places: int) -> Column:
-    """Return the stable order by client and place."""
+    """Return the indexes that sort the rows stably by client and batch position."""
     place_bits, row_bits = places.bit_length(), len(client).bit_length()
     if int(client.max()).bit_length() + place_bits + row_bits > 63:
         return np.lexsort((place, client))
-    # Sorting values takes a fifth of the time of a stable argsort, so the row goes into the key.
+    # A plain sort is five times faster than a stable argsort, so the row index is packed into the key.
     keys: Column = (client << place_bits | place) << row_bits | np.arange(len(client))
     keys.sort()
     return keys & (1 << row_bits) - 1
 
 
 def _merged(rows: _Rows) -> _Rows:
-    """Return the sorted rows with those of one client and place as one."""
+    """Merge adjacent rows that have the same client and publication."""
     differs = (rows.place[1:] != rows.place[:-1]) | (rows.client[1:] != rows.client[:-1])
     bounds = _bounds(differs)
     first, hits = bounds[:-1], starts(rows.matches)[bounds]
@@ -150,7 +149,7 @@ def _merged(rows: _Rows) -> _Rows:
 
 
 def _bounds(differs: Column) -> Column:
-    """Return where each stretch of equal rows begins, and the end. `differs` compares each row with the next."""
+    """Return the start of each segment of equal rows, then the row count. `differs` compares adjacent rows."""
     edges = np.empty(len(differs) + 2, np.bool_)
     edges[0] = edges[-1] = True
     edges[1:-1] = differs
@@ -158,9 +157,9 @@ def _bounds(differs: Column) -> Column:
 
 
 def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column, Column]:
-    """Find the distinct items, all below `limit`, of each stretch between two bounds.
+    """Deduplicate each segment of `items`, whose values must be below `limit`.
 
-    Returns them, ascending within a stretch; their bounds; and each item's index among those of its stretch (uint32).
+    Returns the sorted distinct values per segment, their segment bounds, and each item's index within them (uint32).
     """
     stretches = len(bounds) - 1
     cells = items if stretches == 1 else items + np.arange(0, stretches * limit, limit).repeat(bounds[1:] - bounds[:-1])
@@ -171,7 +170,7 @@ def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column
 
 
 def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
-    """Cut the sorted notifications by connection point."""
+    """Split the sorted notifications by connection point."""
     client_rows = _bounds(rows.client[1:] != rows.client[:-1])
     clients = rows.client[client_rows[:-1]]
     slots = clients >> SESSION_BITS
@@ -204,7 +203,7 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
 def _tables(
     batch: _Publications, places: Column, bounds: Column, run_count: int
 ) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
-    """Return for each stretch of `places` its runs, and the columns of Deliver from `run` to `payload`."""
+    """Return the run indexes, and Deliver's columns `run` to `payload`, for each segment of `places`."""
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(

@@ -1,29 +1,24 @@
-"""The exit point: joins the matchers' answers, releases each publication once and in order, and sends notifications.
+"""The exit point's state machine: merges matcher results, and releases each publication once and in order.
 
-Per access point the runs arrive with dense exit sequences. One result per matcher in `expect` completes a batch's
-share. Consecutive batches may visit different copies of the matchers, so shares complete in any order. They are
-released strictly in sequence order: release by completion would let a later publication overtake.
+Ordering: each access point numbers the publications for this exit point consecutively. A batch is complete when every
+matcher in `expect` has replied. Batches visit different matcher copies and complete in any order, so they are released
+strictly by sequence number.
 
-Once: a publisher that reconnects sends again what was not acknowledged, perhaps through another access point, while the
-first copy is still on its way. All copies meet here, as the exit point is chosen by publisher. Each way keeps the order
-and has no gaps, so it is enough to remember the last sequence released for each (publisher, instance). A publication at
-or below it is a double: acknowledged, not delivered.
+Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
+while the originals are in flight. Both reach the same exit point, because it is chosen by publisher. Each path is
+ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
+acknowledged but not delivered.
 
-Acknowledged: what every connection point that got notifications of it has delivered (`settlement.py`).
+View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
+nothing that precedes it can still arrive:
 
-A view change: everything that came through one access point in one epoch is a stream. A stream of the next epoch is
-held back at first, and is released when nothing that must come before it can come any more:
+    matchers change        until the same access point's old stream has ended
+    access points change   until all old streams have ended, because publishers may have switched access points
+    exit points change     additionally, until all old exit points have handed over their state (`handover.py`)
 
-    matchers change        the same access point's stream of the former epoch has ended
-    access points change   all streams of the former epoch have, as publishers may have come here another way
-    exit points change     and all former exit points have handed over what they know (`handover.py`)
-
-Recover: all of this is forgotten. Everything that was not acknowledged comes again, and connection points know which of
-it they have delivered. A publication that matched nothing the first time, by the matched output, is delivered to
-nobody.
-
-Matched output: released publications with matches, or all of them, are written (`written.py`) before they are
-                delivered.
+Recovery: Recover discards all this state. Unacknowledged publications are retransmitted, and the connection points drop
+those they have already delivered. If the matched output shows that a publication originally had no match, it is not
+delivered. Publications are appended to the matched output (`written.py`) before they are delivered.
 """
 
 from __future__ import annotations
@@ -84,15 +79,12 @@ from cluster.messages import (
 from cluster.view import View, view_of
 
 PUBLISHERS_REMEMBERED = 1_000_000
-"""Idle publishers whose last sequence is kept, so that a late resend is known; about 200 bytes each."""
+"""The limit above which idle publishers' deduplication state is evicted; about 200 bytes per publisher."""
 
 
 @dataclass(slots=True)
 class Share:
-    """The part of a batch that this exit point joins.
-
-    expect: the matchers that must answer. results: their answers so far, by slot.
-    """
+    """This exit point's part of a batch, with the results received so far from the matchers in `expect`."""
 
     expect: Collection[int]
     runs: list[Run]
@@ -102,21 +94,18 @@ class Share:
 
 @dataclass(slots=True)
 class EpochStream:
-    """What came through one access point in one epoch.
-
-    next:   the first sequence that is not released.
-    shares: what came and is not released, by its first sequence.
-    end:    the sequence behind its last publication, None while it goes on. ended: the matchers that have said so.
-    """
+    """The publications received through one access point in one epoch."""
 
     next: int = 1
+    """The next sequence to release. `shares` holds the unreleased batches by their first sequence."""
     shares: dict[int, Share] = field(default_factory=dict)
     end: int | None = None
+    """The sequence after the last publication, once known. `ended` holds the matchers that have reported it."""
     ended: set[int] = field(default_factory=set)
 
 
 class ExitPoint:
-    """The machine of one exit point."""
+    """The state machine of one exit point."""
 
     def __init__(self, slot: int, incarnation: int, config: Config) -> None:
         self._peer = Peer(EXIT_POINT, slot)
@@ -127,20 +116,20 @@ class ExitPoint:
         self._said_ended = False
         self._streams: defaultdict[tuple[int, int], EpochStream] = defaultdict(EpochStream)  # by epoch and access point
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()
-        # The epoch of the last Recover, or of the view that it began with; what is of an earlier one is void.
+        # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._since = 0
         self._settlement = Settlement(incarnation)
         self._written = Written() if config.output.path is not None else None
-        self._rebuilding: int | None = None  # the epoch, while the output is looked through
+        self._rebuilding: int | None = None  # the recovery's epoch, while the output is being scanned
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
             ("released", "matched", "unmatched", "rejected", "duplicates", "notifications"), 0
         )
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Process one event, and return the instructions to execute in order."""
         if isinstance(event, Received):
-            # Nearly all of them are one of two: a pattern takes five times as long.
+            # These two types make up most messages, and `isinstance` is five times faster than `match`.
             if isinstance(event.message, Result):
                 self._join(event.peer, event.message)
             elif isinstance(event.message, Delivered):
@@ -202,7 +191,7 @@ class ExitPoint:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and what is held at the moment."""
+        """Return the exit point's counters and gauges."""
         written = {} if self._written is None else self._written.gauges()
         return (
             self.counters
@@ -223,7 +212,7 @@ class ExitPoint:
             return
         stream = self._streams[key]
         if result.sequence < stream.next:
-            return  # released already: a matcher repeats itself
+            return  # a duplicate result for a released batch
         share = stream.shares.get(result.sequence)
         if share is None:
             count = sum([run.count for run in result.runs])
@@ -235,7 +224,7 @@ class ExitPoint:
             self._go_on()
 
     def _advance(self, key: tuple[int, int]) -> None:
-        """Release what is complete of a stream, if it is open."""
+        """Release a stream's complete batches in order, unless a view change is holding the stream back."""
         stream = self._streams[key]
         if not self._open(key):
             return
@@ -247,8 +236,8 @@ class ExitPoint:
     def _release(self, share: Share) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
         owed: list[Waiting] = []  # per run
-        skipped: set[int] = set()  # publications that are doubles, or known to match nothing
-        skips: list[int] = []  # per run, how many of its first ones are
+        skipped: set[int] = set()  # batch positions of duplicates, and of publications known to have no match
+        skips: list[int] = []  # the number of leading duplicates in each run
         rejected = 0
         first = 0
         for run in share.runs:
@@ -296,7 +285,7 @@ class ExitPoint:
                 self._settle(key, publisher)
 
     def _publisher(self, key: PublisherKey, run: Run) -> Publisher:
-        """Return what is known of the publisher of this run; a new entry if it is the first."""
+        """Return the state of the run's publisher, creating it if necessary."""
         publisher = self._publishers.get(key)
         if publisher is None:
             if len(self._publishers) >= PUBLISHERS_REMEMBERED:
@@ -319,7 +308,7 @@ class ExitPoint:
     def _write(
         self, share: Share, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
     ) -> None:
-        """Write these publications to the matched output. Runs with `ack="stored"` wait until they are on disk."""
+        """Append the publications in `found` to the matched output. Runs with `ack="stored"` wait for the disk."""
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
         append = self._written.append(results[0].epoch, share.runs, publishers, results, found, skips)
@@ -343,7 +332,7 @@ class ExitPoint:
             self._settle(key, publisher)
 
     def _settled_before(self, message: PublisherSettled) -> None:
-        """Take note that runs are done which the publisher's former exit point has released."""
+        """Complete the runs that the publisher's previous exit point has reported as done."""
         if message.epoch < self._since:
             return
         key = (message.publisher, message.instance)
@@ -356,7 +345,7 @@ class ExitPoint:
             self._settle(key, publisher)
 
     def _settle(self, key: PublisherKey, publisher: Publisher) -> None:
-        """Acknowledge the publisher's runs that are done, up to the first one that is not."""
+        """Acknowledge the publisher's completed runs, stopping at the first incomplete one."""
         if self._settlement.settle(key, publisher, self._handover, self._out):
             self._go_on()
 
@@ -387,7 +376,7 @@ class ExitPoint:
                         self._settle(key, publisher)
 
     def _rebuild(self, epoch: int) -> None:
-        """Look up what is in the matched output: all exit points have heard Recover, and write no more."""
+        """Read the watermarks from the matched output, now that all exit points have stopped writing."""
         if epoch != self._since:
             return
         if self._written is None:
@@ -397,12 +386,12 @@ class ExitPoint:
             self._out.append(ReadOutput())
 
     def _adopt(self, view: View) -> None:
-        """Commit what former exit points have left in their logs, if this one has the lowest slot."""
+        """Commit the logs left by removed exit points. Only the exit point with the lowest slot does this."""
         if self._written is not None and view.exit_points and self._slot == min(view.exit_points):
             self._out.append(AdoptOutput(tuple(view.exit_points)))
 
     def _leave(self) -> None:
-        """Leave the cluster once everything is written and sent."""
+        """Leave the cluster after flushing all output and messages."""
         self._out.append(Flush() if self._written is None else SealOutput())
 
     # A view change -----------------------------------------------------------------------------------------------
@@ -414,7 +403,7 @@ class ExitPoint:
         self._said_ended = False
 
     def _over(self, epoch: int, access_point: int) -> bool:
-        """Tell whether everything of this stream has been released."""
+        """Return whether the stream has ended and is fully released."""
         assert self._view is not None, "a stream before a view"
         stream = self._streams[epoch, access_point]
         return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
@@ -433,14 +422,14 @@ class ExitPoint:
 
     def _stream_end(self, matcher: Peer, message: StreamEnd) -> None:
         if self._view is None or message.epoch != self._view.epoch:
-            return  # long ago
+            return  # stale message
         stream = self._streams[message.epoch, message.access_point]
         stream.end = message.sequence
         stream.ended.add(matcher.slot)
         self._go_on()
 
     def _go_on(self) -> None:
-        """Do what the view change allows by now: hand over, release streams of the next epoch, say EpochDone."""
+        """Advance the view change: hand over publishers, release the new epoch's streams, and report EpochDone."""
         handover = self._handover
         if self._view is None or self._next is None or handover is None:
             return
@@ -464,7 +453,7 @@ class ExitPoint:
             self._leave()
 
     def _recover(self, view: View) -> None:
-        """Drop everything that is under way, and serve this view."""
+        """Discard all in-flight state, and install this view."""
         self._view = view
         self._since = view.epoch
         self._next = self._handover = None
@@ -480,7 +469,7 @@ class ExitPoint:
             self._leave()
 
     def _forget_streams(self) -> None:
-        """Forget the streams of all epochs but the view's own."""
+        """Delete the streams of all epochs except the current one."""
         assert self._view is not None, "streams without a view"
         for key in [key for key in self._streams if key[0] != self._view.epoch]:
             assert not self._streams[key].shares, f"{self._peer} forgets {key}, not all of which is released"

@@ -1,13 +1,12 @@
-"""How far each publisher is written in the matched output, and which of its publications matched nothing.
+"""Tracks each publisher's watermark in the matched output, and which of its publications had no match.
 
-A publisher's *mark* is the last sequence that a record of the output covers. Every publication at or below it was
-released: it has a row, or it matched nothing, or its row found no room on the disk.
+A publisher's *mark* is the last sequence that an output record covers. Every publication up to the mark was released,
+and was either written, unmatched, or lost to a full disk.
 
-After a recovery publications come again, and an exit point must know which of these it is. One with a row is delivered
-again, as its notifications may have been lost. One that matched nothing is delivered to nobody, even if a subscription
-that was opened meanwhile would match: rows are in each publisher's order, and it is too late for one. The records of
-the output say what matched nothing (`MatchedRun`), also for the publications between two records. Only those that may
-come again are remembered, which are few.
+After a recovery, a retransmitted publication that was written is delivered again, because its notifications may have
+been lost. One that was unmatched is not delivered even if a new subscription matches it, because its row could no
+longer be written in order. Output records (`MatchedRun`) identify the unmatched publications, including those between
+records. Only the few that can still be retransmitted are tracked.
 """
 
 from __future__ import annotations
@@ -21,26 +20,22 @@ from cluster.wire.columns import UINT32, unpack
 from cluster.wire.sequences import Ranges
 
 Key = tuple[str, int]
-"""A publisher and its instance."""
+"""A publisher's name and instance."""
 
 
 class WrittenMarks:
-    """The marks of all publishers.
-
-    upto:      the mark by publisher; the one that was written last comes last.
-    unmatched: by publisher, the publications at or below its mark that matched nothing and may come again.
-    """
+    """Each publisher's watermark in the matched output, least recently written first."""
 
     def __init__(self, upto: Mapping[Key, int] | None = None) -> None:
         self.upto: OrderedDict[Key, int] = OrderedDict(upto or {})
         self.unmatched: dict[Key, Ranges] = {}
+        """The sequences up to each watermark that had no match and may still be retransmitted."""
 
     def __len__(self) -> int:
-        """Return how many publishers there are."""
         return len(self.upto)
 
     def take(self, matched: Matched) -> None:
-        """Take note of a record of the output; a publisher's records must come in their order."""
+        """Update the watermarks from an output record. Each publisher's records must be passed in order."""
         hits = sorted(
             {
                 place
@@ -68,12 +63,12 @@ class WrittenMarks:
             first = stop
 
     def put(self, key: Key, upto: int, unmatched: Iterable[tuple[int, int]]) -> None:
-        """Set the mark of a publisher, and what matched nothing."""
+        """Raise a publisher's watermark, and replace its unmatched ranges."""
         self._raise(key, upto)
         self._keep(key, Ranges(unmatched))
 
     def merge(self, other: WrittenMarks) -> None:
-        """Join the marks of another slot's log."""
+        """Merge in the watermarks from another exit point's log."""
         for key, upto in other.upto.items():
             self._raise(key, upto)
         for key, ranges in other.unmatched.items():
@@ -82,12 +77,12 @@ class WrittenMarks:
                 own.add_range(first, last)
 
     def forget(self, key: Key) -> None:
-        """Forget a publisher, as it sends nothing at or below its mark any more."""
+        """Remove a publisher that has advanced past its watermark."""
         del self.upto[key]
         self.unmatched.pop(key, None)
 
     def forget_oldest(self) -> None:
-        """Forget the publisher whose last record is the oldest."""
+        """Evict the least recently written publisher."""
         key, _ = self.upto.popitem(last=False)
         self.unmatched.pop(key, None)
 

@@ -1,7 +1,7 @@
-"""The records of the matched output, and the rows in them.
+"""Builds and decodes the records of the matched output.
 
-A record holds the matchers' answers about one batch as they came, so that writing it costs nothing for each
-publication. `rows_of` decodes a record, for the segments of the output and for tests.
+A record stores the matchers' results for one batch unchanged, so writing it needs no work per publication. `rows_of`
+decodes a record into rows.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
 
 FEW = 64
-"""Up to so many numbers plain Python is as fast as numpy, which takes some microseconds for any number of them."""
+"""The number of values up to which plain Python is as fast as numpy, given numpy's fixed overhead."""
 
 
 class HitColumns(Protocol):
-    """One matcher's hits, columns as in messages.Result."""
+    """One matcher's hits, with the same columns as `Result`."""
 
     @property
     def matched(self) -> bytes: ...
@@ -40,12 +40,11 @@ class HitColumns(Protocol):
 
 
 Found = dict[int, tuple[bytes, dict[int, bytes]]]
-"""Publication, counted through the runs -> (its bytes, client -> its numbers that match, as a uint32 column). No client
-for one that is to be written all the same."""
+"""Batch position -> (payload, client -> matching subscription numbers as uint32). Unmatched rows have no clients."""
 
 
 def merge(answers: Sequence[HitColumns]) -> Found:
-    """Join the matchers' hits. Ascending by publication if there is one answer."""
+    """Merge the matchers' hits by publication. The order is ascending only for a single result."""
     merged: Found = {}
     for answer in answers:
         if not answer.matched:
@@ -60,7 +59,7 @@ def merge(answers: Sequence[HitColumns]) -> Found:
             strict=True,
         ):
             if count == 1 and place not in merged:
-                # Most publications: as below, without a loop over one client.
+                # Fast path for the common case of a single client.
                 stop = number + 4 * matches[at]
                 merged[place] = payload, {clients[at]: answer.numbers[number:stop]}
                 at, number = at + 1, stop
@@ -78,12 +77,12 @@ def merge(answers: Sequence[HitColumns]) -> Found:
 
 
 def matched_places(answers: Iterable[HitColumns]) -> set[int]:
-    """Return the publications that these answers hold, counted through the runs."""
+    """Return the batch positions of the publications in these results."""
     return set().union(*[unpack(UINT32, answer.matched) for answer in answers])
 
 
 def hits_of(answers: Iterable[HitColumns]) -> list[MatcherHits]:
-    """Return the hits of those answers that have any."""
+    """Return the hit columns of the non-empty results."""
     return [
         MatcherHits(one.matched, one.notifications, one.clients, one.matches, one.numbers, one.lengths, one.payload)
         for one in answers
@@ -92,7 +91,7 @@ def hits_of(answers: Iterable[HitColumns]) -> list[MatcherHits]:
 
 
 class MatchedRow(NamedTuple):
-    """One publication. clients: with the numbers that match, as uint32 columns; payload: its attributes, packed."""
+    """One publication with its encoded attributes, and each client's matching subscription numbers as uint32."""
 
     run: MatchedRun
     sequence: int
@@ -100,7 +99,7 @@ class MatchedRow(NamedTuple):
     clients: dict[int, bytes]
 
     def subscriptions(self) -> array[int]:
-        """Return the cluster's numbers of the subscriptions that matched, ascending, as int64."""
+        """Return the cluster-wide ids of the matching subscriptions, sorted, as int64."""
         if sum(map(len, self.clients.values())) > 4 * FEW:
             whole = np.concatenate(
                 [
@@ -121,7 +120,7 @@ class MatchedRow(NamedTuple):
 
 
 def rows_of(matched: Matched) -> Iterator[MatchedRow]:
-    """Yield the record's rows in their order."""
+    """Yield the record's rows in publication order."""
     found = merge(matched.hits)
     runs = iter(matched.runs)
     run = next(runs)

@@ -1,7 +1,7 @@
-"""Which released runs are done, and who is told: the publisher's connection point, or its new exit point.
+"""Acknowledges completed runs to the publisher's connection point, or to its new exit point after a handover.
 
-A run is done when every connection point that got notifications of it says Delivered, and Stored has come if the
-publisher asked for it. A publisher's runs are acknowledged in order, cumulatively.
+A run is complete when every connection point that received its notifications has replied Delivered, and its rows are on
+disk if the publisher requested that. Acknowledgements are cumulative and in order.
 """
 
 from __future__ import annotations
@@ -24,15 +24,11 @@ from cluster.messages import (
 from cluster.messages.ids import first_number
 
 Outcome = tuple[int, int, int]
-"""How many publications are matched, not well-formed, and doubles."""
+"""The numbers of matched, rejected and duplicate publications."""
 
 
 class Settlement:
-    """Gives runs their tokens, and acknowledges what is done.
-
-    tokens:           what connection points are yet to say Delivered for.
-    acknowledgements: what the next `send` tells, by connection point: the acknowledgements, and their outcomes.
-    """
+    """Tracks deliveries by token, and buffers acknowledgements by connection point until `send` is called."""
 
     def __init__(self, incarnation: int) -> None:
         self.tokens: dict[int, Waiting] = {}
@@ -41,21 +37,21 @@ class Settlement:
         self.acknowledgements = defaultdict(lambda: ([], []))
 
     def new_tokens(self, waiting: list[Waiting]) -> range:
-        """Return a new token for each of these runs; connection points send it back when they have delivered it."""
+        """Allocate a token for each run. Connection points return the token in Delivered."""
         tokens = range(self._next_token, self._next_token + len(waiting))
         self._next_token = tokens.stop
         self.tokens.update(zip(tokens, waiting, strict=True))
         return tokens
 
     def delivered(self, tokens: list[int]) -> Iterator[Waiting]:
-        """Take what a connection point has delivered; yield the runs that are done, and still to be settled."""
+        """Record the delivered tokens, and yield the completed runs that the caller must pass to `settle`."""
         for token in tokens:
             waiting = self.tokens.get(token)
             if waiting is None:
-                continue  # of before a recovery
+                continue  # a token from before a recovery
             _, publisher, pending = waiting
             if pending.waits == 1 == len(publisher.pending) and publisher.follower is None:
-                # A device's only run is done: it is settled here, in half the time.
+                # Fast path for a publisher's only pending run; twice as fast as `settle`.
                 del self.tokens[token], publisher.pending[0]
                 acknowledgements, outcomes = self.acknowledgements[pending.client >> SESSION_BITS]
                 acknowledgements.append((pending.client, pending.last, pending.rejected))
@@ -71,12 +67,12 @@ class Settlement:
     def settle(
         self, key: PublisherKey, publisher: Publisher, handover: Handover | None, out: list[Instruction]
     ) -> bool:
-        """Acknowledge the publisher's runs that are done, up to the first one that is not.
+        """Acknowledge the publisher's completed runs, stopping at the first incomplete one.
 
-        Returns whether the publisher has moved to another exit point and is owed nothing here any more.
+        Returns whether the publisher has moved to another exit point and has no pending runs left here.
         """
         if len(publisher.pending) == 1 and not publisher.pending[0].waits:
-            # A device's single run: as below, with nothing to add up.
+            # Fast path for a single run.
             done = publisher.pending.popleft()
             self._tell(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
             return publisher.follower is not None
@@ -111,7 +107,7 @@ class Settlement:
         handover: Handover | None,
         out: list[Instruction],
     ) -> None:
-        """Tell the publisher's connection point, or its new exit point, that its next `runs` runs are done."""
+        """Acknowledge the publisher's next `runs` runs to its connection point, or to its new exit point."""
         if publisher.follower is None:
             acknowledgements, outcomes = self.acknowledgements[slot_of(last.client)]
             acknowledgements.append((last.client, last.last, rejected))
@@ -122,20 +118,20 @@ class Settlement:
         out.append(Send(Peer(EXIT_POINT, publisher.follower), settled))
 
     def send(self, connection_points: Collection[int], epoch: int, out: list[Instruction]) -> None:
-        """Tell these connection points what is done. epoch: since when runs are remembered."""
+        """Send the buffered acknowledgements. `epoch` is that of the last Install or Recover."""
         for slot, done in self.acknowledgements.items():
-            if slot in connection_points:  # else it has left, and its clients have sent again what they need to know of
+            if slot in connection_points:  # otherwise it has left, and its clients have retransmitted
                 out.append(Send(Peer(CONNECTION_POINT, slot), Acknowledge(*done, epoch)))
         self.acknowledgements.clear()
 
     def forget(self) -> None:
-        """Forget all runs: they come again."""
+        """Discard all pending runs, which publishers retransmit after a recovery."""
         self.tokens.clear()
         self.acknowledgements.clear()
 
 
 def settled_before(publisher: Publisher, message: PublisherSettled) -> None:
-    """Take note that runs are done which the publisher's former exit point has released."""
+    """Complete the placeholders for runs that the publisher's previous exit point has reported as done."""
     done = [pending for pending in publisher.pending if pending.former and pending.waits][: message.runs]
     assert len(done) == message.runs, (
         f"{message.publisher}: {message.runs} runs are settled, {len(done)} were handed over"

@@ -1,15 +1,13 @@
-"""Shared subscriptions: of the members of a group that match a publication, one gets it.
+"""Picks one matching member of each shared subscription group to receive a publication.
 
-Each member has a subscription of its own at the matchers, with its own filter and permission. The exit point is the
-first to see all matches of a publication, so it chooses. It needs no state for that: matchers name the members among
-their hits.
+Each member has its own subscription, filter and permission at the matchers. The exit point chooses because it is the
+first to see all matches. It keeps no state, since the matchers' results identify the members.
 
-Members that are connected come first. Among them rendezvous hashing decides, so a publication that is sent again in a
-recovery goes to the same member as long as that one is there. Taking turns would need a counter that survives crashes.
+Connected members are preferred. Rendezvous hashing decides among them, so a retransmitted publication reaches the same
+member; round-robin would need a counter that survives crashes. For a condition's result, members that subscribe to the
+result and may receive it take precedence, because the connection point would drop it for any other.
 
-A condition's result goes to a member that asks for it and may receive it, as the connection point gives it to no other.
-
-`keep_one_member` chooses for a few publications, and `chosen_hits` makes the same choice for many with numpy.
+`keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
 
 from __future__ import annotations
@@ -39,12 +37,12 @@ _granted_form = lru_cache(maxsize=1024)(decode_normal)
 
 
 def members_of(answers: Iterable[Result]) -> dict[int, GroupMember]:
-    """Return the shared subscriptions that these answers name."""
+    """Return the shared group members in these results, by subscription id."""
     return {number: member for answer in answers if answer.members for number, member in answer.members.items()}
 
 
 def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
-    """Remove from `found` the matches of all members of a group but one. members: by subscription."""
+    """Remove matches from `found` so that each publication goes to one member per shared group."""
     sharing = {subscription >> SUBSCRIPTION_BITS for subscription in members}
     first = 0
     for run in runs:
@@ -65,9 +63,9 @@ def _choose(
     draw: int,
     result: dict[str, Any] | None,
 ) -> None:
-    """Choose for one publication. clients: their subscriptions that match. sharing: clients that are in some group.
+    """Keep one member per shared group in one publication's matches, modifying `clients` in place.
 
-    result: the publication's attributes if a condition has published it.
+    `sharing` holds the clients that belong to a group. `result` holds the attributes if a condition published them.
     """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
     kept: defaultdict[int, list[int]] = defaultdict(list)
@@ -83,7 +81,7 @@ def _choose(
             (result is None or _takes(member, result), member.is_connected, _mixed(draw ^ member.name), member.name)
             for _, _, member in matching
         )
-        # A durable session that moves is at two connection points under one name, and both must get the publication.
+        # A migrating durable session exists at two connection points under one name, and both need the publication.
         for client, number, member in matching:
             if member.name == chosen:
                 kept[client].append(number)
@@ -99,16 +97,10 @@ def chosen_hits(
     sequence_of: Column,
     payloads: Callable[[Column], list[bytes]],
 ) -> Column:
-    """Return a mask of the hits that are delivered: those outside any group, and those of each group's chosen member.
+    """Return a mask of the hits to deliver: all unshared hits, and those of each group's chosen member.
 
-    Args:
-        subscription: For each hit, the subscription that matches.
-        place: For each hit, its publication, counted through the runs.
-        members: The shared subscriptions.
-        runs: The runs of the batch.
-        run_of: By place, the index of the publication's run.
-        sequence_of: By place, the publication's sequence.
-        payloads: Returns the bytes of the publications at these places.
+    `subscription` and `place` (the batch position) have one entry per hit. `run_of`, `sequence_of` and `payloads` map
+    batch positions to run indexes, sequences and payloads.
     """
     numbers = sorted(members)
     listed = [members[number] for number in numbers]
@@ -131,14 +123,14 @@ def chosen_hits(
                 rank[hit] -= 2
     draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence_of[place].astype(U64))
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
-    # `_mixed` is one-to-one, so within a contest equal scores mean equal names.
+    # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = _mixed(draw ^ name)
     kept[shared] = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
     return kept
 
 
 def _greatest(values: Column, contest: Column) -> Column:
-    """Return for each unsigned value the greatest one of its contest."""
+    """Replace each unsigned value with the maximum of the values that have the same `contest` label."""
     greatest = np.zeros(len(values), values.dtype)
     np.maximum.at(greatest, contest, values)
     return greatest[contest]
@@ -157,7 +149,7 @@ def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
 
 
 def _mixed(number: Bits) -> Bits:
-    """Return 64 bits of which each depends on all bits of the number (the finaliser of SplitMix64)."""
+    """Hash a 64-bit number with the SplitMix64 finaliser."""
     number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK
     mixed: Bits = number ^ number >> 31

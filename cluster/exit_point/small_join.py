@@ -1,7 +1,7 @@
-"""The result of `join.py` in plain Python, for the few notifications of a lone message or a round of devices.
+"""A plain Python equivalent of `join.py` that is faster for small batches.
 
-If one matcher has all hits, and one connection point all their clients, the columns of the Result are nearly those of
-the Deliver. Other answers are merged publication by publication.
+If all hits come from one matcher and go to one connection point, the Result's columns are reused almost unchanged.
+Otherwise the results are merged one publication at a time.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 
 NOTIFICATIONS_MOST = 256
 MERGED_MOST = 100
-"""Above so many notifications numpy is faster; the lower limit is for answers that must be merged or split first."""
+"""The notification counts above which numpy is faster. MERGED_MOST applies to results that need merging."""
 
 _count = attrgetter("count")
 
 
 def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined | None:
-    """Return what `join` does; None if there are so many notifications that `join` is faster."""
+    """Return the same result as `join`, or None if the batch is large enough for `join` to be faster."""
     size = sum([len(answer.matches) for answer in answers]) // 4
     if size > NOTIFICATIONS_MOST:
         return None
@@ -54,7 +54,7 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
 
 
 def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: dict[int, list[int]]) -> Part:
-    """Return the part of the connection point with these clients. `rows` has the publications of each client."""
+    """Build the notifications for one connection point. `rows` maps each client to its batch positions."""
     notified = [place for client in clients for place in rows[client]]
     numbers = [found[place][1][client] for client in clients for place in rows[client]]
     places = sorted(set(notified))
@@ -75,7 +75,7 @@ def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: di
 
 
 def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
-    """Return how many of these publications each run has, and their columns `run` and `sequence`."""
+    """Return the number of these publications in each run, and their Deliver columns `run` and `sequence`."""
     if sum(map(_count, runs)) == len(runs):
         sequences = [runs[place].first_sequence for place in places]
         return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
@@ -92,7 +92,7 @@ def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes,
 
 
 def _by_client(hits: Result, clients: list[int]) -> tuple[bytes, bytes, bytes, bytes, bytes]:
-    """Return the columns of Deliver from `sessions` on."""
+    """Return Deliver's columns `sessions` to `numbers`."""
     if clients.count(clients[0]) == len(clients):
         session, count = pack(UINT32, [clients[0] & SESSION_MASK]), pack(UINT32, [len(clients)])
         return session, count, pack(UINT32, range(len(clients))), hits.matches, hits.numbers

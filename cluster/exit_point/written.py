@@ -1,17 +1,14 @@
-"""Which released publications an exit point writes to the matched output: each that matched once, whatever crashes.
+"""Writes each matched publication to the matched output exactly once, even across crashes.
 
-Without a crash nothing is released twice (`machine.py`), and so nothing is written twice. After Recover every
-publication that was not acknowledged comes again, and is released and delivered again; one that is in the output
-already, written by whichever slot, must not be written again. So between Recover and Resume, when no exit point writes,
-each looks up how far every publisher is written (`marks.py`). A publication at or below its publisher's mark was
-released before the crash. If it matched, it is written already. If it matched nothing, it is delivered to nobody now,
-even if a subscription that was opened meanwhile would match.
+After a recovery, unacknowledged publications are released again, although an exit point may already have written them.
+Between Recover and Resume, while nothing is being written, each exit point therefore reads every publisher's watermark
+(`marks.py`). Publications up to the watermark are not written again.
 
-`ack="stored"`: the acknowledgement of a run with rows waits until they are on disk; a run without rows has nothing to
-wait for. Rows from before a recovery are on disk, as the exit point brings them there before it looks up the marks.
+With `ack="stored"`, a run's acknowledgement waits until its rows, if any, are on disk. Rows from before a recovery are
+flushed before the watermarks are read.
 
-If the disk is full the rows are not written and are counted as lost. Publishers that asked for `stored` get
-`overloaded` for them. The publications are delivered all the same.
+If the disk is full, publications are still delivered, but their rows are dropped and counted as lost. Publishers that
+requested `stored` receive `overloaded` for them.
 """
 
 from __future__ import annotations
@@ -27,22 +24,17 @@ from cluster.messages.matched import Matched, MatchedRun
 
 
 class Written:
-    """Makes the records, and knows which runs wait for the disk.
-
-    counters: output_appended: rows that were to be written. output_lost: those for which the disk had no room.
-              output_overloaded: those of them whose publisher had asked for `stored`.
-    state:    what the writer last said of itself.
-    """
+    """Builds the records of the matched output, and tracks the runs that wait for a disk sync."""
 
     def __init__(self) -> None:
-        self._marks = WrittenMarks()  # of before the last recovery, for publishers that are not beyond
+        self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
         self._number = 0
         self.state = OutputState(0, 0, 0, 0, False, 0)
         self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and the runs that wait for the disk."""
+        """Return the matched output's counters and gauges."""
         state = self.state
         return self.counters | {
             "output_unstored_runs": len(self._waiting),
@@ -55,19 +47,19 @@ class Written:
         }
 
     def learn(self, marks: WrittenMarks) -> None:
-        """Set how far publishers are written. The marks are owned, and changed, by this object from here on."""
+        """Take ownership of the watermarks that were read from the matched output."""
         self._marks = marks
 
     def forget(self) -> None:
-        """Forget the runs that wait for the disk, as they come again after a recovery."""
+        """Discard the runs that wait for a disk sync, which publishers retransmit after a recovery."""
         self._waiting.clear()
 
     def covered(self, run: Run) -> int:
-        """Return the sequence up to which a publisher needs no record, for one whose first run this is here."""
+        """Return the last sequence that needs no output record, for a publisher that is new to this exit point."""
         return max(self._marks.upto.get((run.publisher, run.instance), 0), run.settled)
 
     def undelivered(self, runs: Sequence[Run]) -> set[int]:
-        """Return which publications of these runs matched nothing when they were first released."""
+        """Return the batch positions of retransmitted publications that had no match when first released."""
         places: set[int] = set()
         first = 0
         for run in runs if self._marks.unmatched else ():
@@ -86,12 +78,12 @@ class Written:
         found: Collection[int],
         skips: Sequence[int],
     ) -> AppendOutput | None:
-        """Return what is to be written of a batch, None if nothing is.
+        """Return the instruction that appends a batch to the output, or None if all its rows are already written.
 
-        publishers: per run, whose it is.
-        found: the publications that matched, or all that are well-formed, of those that are released for the first time
-               since the last recovery; at least one.
-        skips: per run, how many of its first publications are not.
+        Args:
+            publishers: The publisher of each run.
+            found: The batch positions of the publications to write, excluding duplicates. Must not be empty.
+            skips: The number of leading duplicates in each run.
         """
         skips = list(skips)
         rows = len(found)
@@ -122,7 +114,7 @@ class Written:
         return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
-        """Return how many of these are at or below their publishers' marks; have those skipped."""
+        """Extend `skips` up to each publisher's watermark, and return the number of rows that this excludes."""
         rows = first = 0
         for at, run in enumerate(runs):
             key = (run.publisher, run.instance)
@@ -138,11 +130,11 @@ class Written:
         return rows
 
     def wait(self, number: int, waiting: Waiting, sequences: list[int]) -> None:
-        """Have a run wait until append `number` is on disk. sequences: of its publications that are rows."""
+        """Hold a run's acknowledgement until append `number`, which contains these sequences, is on disk."""
         self._waiting.append((number, waiting, sequences))
 
     def stored(self, event: Stored | NotStored) -> list[Waiting]:
-        """Return the runs that need not wait any more."""
+        """Return the runs whose write has completed or failed."""
         done: list[Waiting] = []
         if isinstance(event, Stored):
             while self._waiting and self._waiting[0][0] <= event.upto:
