@@ -1,8 +1,8 @@
-"""A view is the numbered set of slices on which all agree, with the holders of each key group. In reading order:
+"""A view is the agreed, numbered set of slices, with the assignment of key groups to matchers.
 
-view          the view, the grid of matchers, and the key group of a subscription
-assignment    which matcher gets which key groups when matchers come, go or die
-routing       which access point, exit point and matcher a message goes to
+view          the view, the matcher grid, and the hash from subscriptions to key groups
+assignment    reassigns key groups when matchers are added, removed or lost
+routing       chooses the access point, matcher copy and exit point for a message
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Which matcher owns which key group: as even as can be, with as few groups moved as that takes.
+"""Assigns key groups evenly to matchers, moving as few groups as possible.
 
-All copies are partitioned alike, so that a dead matcher has an exact counterpart in every other copy. The arguments
-`before`, `after` and `owners` are tables as in `View.owners`.
+All copies are partitioned identically, so a dead matcher has an exact counterpart in every other copy. The arguments
+`before`, `after` and `owners` have the format of `View.owners`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Grid = list[list[int]]
 
 
 class GroupMove(NamedTuple):
-    """The subscriptions of a key group are sent from a matcher that holds them to one that does not."""
+    """The transfer of one key group's subscriptions from a source matcher to a target matcher."""
 
     group: int
     source: int
@@ -34,7 +34,7 @@ def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
     moves: list[GroupMove] = []
     for index, table in enumerate(tables):
         groups = np.flatnonzero((former != table).all(axis=0) & (tables[:index] != table).all(axis=0))
-        sources = former[index % len(former)]  # so that several new copies are filled from different ones
+        sources = former[index % len(former)]  # fills each new copy from a different source
         moves += map(GroupMove, groups.tolist(), sources[groups].tolist(), table[groups].tolist())
     return tuple(sorted(moves))
 
@@ -45,10 +45,7 @@ def moved_groups(before: bytes, after: bytes) -> list[int]:
 
 
 def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
-    """Return the table of one copy with these slots that is closest to the table before.
-
-    Every slot gets the same number of groups, within one, and as few groups as possible move.
-    """
+    """Spread one copy's key groups evenly over these matchers, moving as few groups as possible."""
     slots = sorted(matchers)
     owners = u16(before).astype(np.int64)
     homeless = np.flatnonzero(~np.isin(owners, slots))
@@ -66,10 +63,10 @@ def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
 
 
 def starting_tables(before: bytes, grid: Grid) -> Column:
-    """Return, for each copy of the grid, the present table from which it develops.
+    """Return the existing owner table that each copy of the grid starts from.
 
-    That is the table in which its matchers own the most. A copy of new matchers takes a table that no other copy has
-    taken, or else a duplicate.
+    A copy starts from the table in which its matchers own the most groups. A copy with only new matchers starts from an
+    unused table if there is one.
     """
     tables = tables_of(before)
     chosen: dict[int, int] = {}
@@ -84,7 +81,7 @@ def starting_tables(before: bytes, grid: Grid) -> Column:
 
 
 def arrange(before: bytes, grid: Grid) -> bytes:
-    """Return the tables of this grid, whose copies have the same number of matchers, with few groups moved."""
+    """Return the owner tables for a grid of equally sized copies, moving few key groups."""
     starts = starting_tables(before, grid)
     first = reassign(starts[0].tobytes(), grid[0])
     others = (_alike(u16(first), grid[0], start, slots) for start, slots in zip(starts[1:], grid[1:], strict=True))
@@ -92,7 +89,7 @@ def arrange(before: bytes, grid: Grid) -> bytes:
 
 
 def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
-    """Return the model's table with other slots. Each slot gets the partition of which it owns most in `start`."""
+    """Map the model's partitions to `slots`, giving each slot the partition that it overlaps most in `start`."""
     pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
     free = dict.fromkeys(slots)
     counterparts: dict[int, int] = {}
@@ -108,16 +105,11 @@ def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int
 
 
 def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> tuple[bytes, list[int]]:
-    """Give the key groups of dead matchers to their holders in other copies.
+    """Reassign the key groups of dead matchers to their holders in other copies.
 
-    Args:
-        owners: The tables in force.
-        dead: The matchers to do without.
-        empty: Other matchers that cannot stand in, because they have lost their subscriptions as well.
-
-    Returns:
-        The new tables, and the dead matchers that are not in them. A matcher with a key group that no intact matcher
-        holds keeps all its groups, and has to be rebuilt.
+    Matchers in `empty` have also lost their subscriptions, and cannot take over. Returns the new owner tables and the
+    dead matchers removed from them. A dead matcher stays, and must be rebuilt, if any of its groups has no intact
+    holder.
     """
     tables = tables_of(owners)
     intact = ~np.isin(tables, [*dead, *empty])
@@ -125,5 +117,5 @@ def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> t
     dropped = sorted(set(dead) - uncovered) if len(tables) > 1 else []
     stand_ins = tables[intact.argmax(axis=0), np.arange(KEY_GROUPS)]
     vacant = np.isin(tables, dropped)
-    order = np.argsort(vacant.any(axis=1), kind="stable")  # unharmed copies first, so that they are the ones that serve
+    order = np.argsort(vacant.any(axis=1), kind="stable")  # intact copies first, so that they are chosen to serve
     return np.where(vacant, stand_ins, tables)[order].tobytes(), dropped

@@ -1,15 +1,15 @@
-"""A view: the agreed, numbered set of slices, and which matchers hold which key group.
+"""The view: the agreed, numbered set of slices, and the assignment of key groups to matchers.
 
-4096 key groups, fixed for the life of a cluster; a subscription's group is a hash of its id. The number is from
-Megaphone (arXiv 1812.01371), where up to 2**12 bins were free and 2**16 had a visible price.
+A subscription's id hashes to one of 4096 key groups. The number comes from Megaphone (arXiv 1812.01371), where up to
+2**12 bins added no overhead and 2**16 did.
 
-The matchers form a grid. A *copy* is a table that gives every key group one owner, so its matchers together hold every
-subscription once; each of them is one *partition*. A batch of publications visits one copy, and a change of a
-subscription goes to its *holders*: the owners of its key group in all copies.
+The matchers form a grid. A *copy* is a table that assigns each key group one owner, so its matchers together hold every
+subscription once; each matcher is one *partition*. A batch of publications visits one copy. A subscription change goes
+to its *holders*: the owners of its key group in all copies.
 
-Every table is complete at all times, because two copies may share matchers. A new copy begins as a duplicate of an
-existing table and gets its own matchers a few key groups at a time. A copy that loses a matcher borrows the holders of
-the same groups from another copy. So growing, shrinking and failover are all changes of tables.
+Every table is always complete, because copies may share matchers. A new copy starts as a duplicate of an existing table
+and moves to its own matchers gradually. A copy that loses a matcher borrows those key groups' holders from another
+copy. Scaling and failover therefore only edit tables.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _MASK = (1 << 64) - 1
 
 
 def key_group(subscription: int) -> int:
-    """Return the key group of a subscription: the top bits of splitmix64's finaliser, so that near ids part."""
+    """Return a subscription's key group: the top 12 bits of SplitMix64, which scatters consecutive ids."""
     z = subscription + 0x9E3779B97F4A7C15 & _MASK
     z = (z ^ z >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     z = (z ^ z >> 27) * 0x94D049BB133111EB & _MASK
@@ -84,12 +84,12 @@ class MatcherCopy:
 
 @dataclass(frozen=True)
 class View:
-    """All layers under one number. Slots are ascending and never empty."""
+    """The cluster's members in one epoch. Each layer has at least one slot, and slots are in ascending order."""
 
     epoch: Epoch
     members: tuple[Member, ...]
     owners: bytes
-    """The tables of all copies, one after the other; see `tables_of`."""
+    """The concatenated owner tables of all copies; see `tables_of`."""
     connection_points: tuple[int, ...] = field(init=False)
     access_points: tuple[int, ...] = field(init=False)
     matchers: tuple[int, ...] = field(init=False)
@@ -107,7 +107,7 @@ class View:
         assert owning <= set(self.matchers), "a key group is owned by a slot that is not in the view"
 
     def member(self, peer: Peer) -> Member | None:
-        """Return who plays the slot, None if it is not in this view."""
+        """Return the member in this slot, or None if the slot is not in the view."""
         return self._by_peer.get(peer)
 
     def peers(self, layer: str) -> tuple[Peer, ...]:
@@ -125,7 +125,7 @@ class View:
         return by_layer[layer]
 
     def install(self) -> Install:
-        """Return the message that makes others serve this view."""
+        """Return the Install message for this view."""
         return Install(self.epoch, list(self.members), self.owners)
 
     @cached_property
@@ -136,11 +136,9 @@ class View:
     def _peers(self) -> dict[str, tuple[Peer, ...]]:
         return {layer: tuple(sorted(one.peer for one in self.members if one.layer == layer)) for layer in DATA_LAYERS}
 
-    # The grid of matchers ----------------------------------------------------------------------------------------
-
     @cached_property
     def copies(self) -> tuple[MatcherCopy, ...]:
-        """All copies. Any of them can answer a batch."""
+        """All matcher copies, each of which can match a whole batch."""
         return tuple(MatcherCopy(table) for table in tables_of(self.owners))
 
     @cached_property
@@ -178,7 +176,7 @@ class View:
         return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
 
     def is_filling(self, matcher: int) -> bool:
-        """Return whether the matcher gets no batches because its copy is not complete."""
+        """Return whether the matcher receives no batches because its copy is still being filled."""
         copies = [index for index, copy in enumerate(self.copies) if matcher in copy.group_counts]
         return bool(copies) and set(copies).isdisjoint(self.serving)
 
@@ -214,7 +212,7 @@ class View:
 
 
 def view_of(message: Install | Prepare | Recover) -> View:
-    """Return the view that a message carries; the same one for a machine and the role around it."""
+    """Return the view in a message. The result is cached, so that a state machine and its wrapper share it."""
     return _view(message.epoch, tuple(message.members), message.owners)
 
 
@@ -224,7 +222,7 @@ def _view(epoch: int, members: tuple[Member, ...], owners: bytes) -> View:
 
 
 def first_view(members: Iterable[Member], copies: int = 1) -> View:
-    """Return epoch 1 over these members. Consecutive matchers form a copy, with the key groups spread evenly."""
+    """Return the view of epoch 1. Consecutive matchers form a copy, with the key groups spread evenly."""
     known = tuple(sorted(members, key=lambda member: member.peer))
     slots = [member.slot for member in known if member.layer == MATCHER]
     size = len(slots) // copies
