@@ -1,4 +1,4 @@
-"""The data of a connection, of a client that has logged in, and of a subscription's change that is underway."""
+"""The connection point's records of connections, client sessions and pending subscription changes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from cluster.connection_point.rules.folded_subscription import FoldedSubscription
 
 TURN_US = 1000
-"""What one client may cost in a round at most, in about microseconds of one core; see turns.py."""
+"""One client's work budget per round, in approximate CPU microseconds; see `turns.py`."""
 
 
 @dataclass(slots=True)
@@ -41,7 +41,6 @@ class Connection:
     number: int
     endpoint: ClientEndpoint
     since_ms: int
-    """When the connection was accepted."""
     heard_ms: int
     """When the client last sent data."""
     partial_ms: int | None = None
@@ -77,7 +76,6 @@ class Connection:
     full_ms: int | None = None
     """When the socket's write buffer filled up; None while the client keeps reading."""
     paused: bool = False
-    """Reading from the socket is paused."""
     ended: bool = False
     """The socket is closed, but the backlog is still being handled."""
     now_us: int = 0
@@ -85,7 +83,6 @@ class Connection:
     is_translated: bool = False
     """The client has an MQTT socket here. MQTT has its own keep-alive, so the client is not pinged."""
     checked_ms: int = 0
-    """When the connection's timeouts were last checked."""
     pongs: int = 0
     """The number of unanswered Pings."""
     pinged: int | None = None
@@ -93,32 +90,28 @@ class Connection:
 
     @property
     def awaits_login(self) -> bool:
-        """Whether the client has said Hello, and more must be known before it is let in or refused."""
+        """Whether the client's Hello is waiting for authentication or for the lookup of its durable session."""
         return self.is_authenticating or self.asked is not None
 
     def ends_in_ms(self, now_ms: int) -> int | None:
-        """Return the time until the login ends; None if it never does."""
+        """Return the time until the login expires, or None if it never does."""
         return None if self.ends_ms is None else max(0, self.ends_ms - now_ms)
 
 
 @dataclass(slots=True)
 class PendingChange:
-    """A change of a subscription that the matchers have not confirmed.
-
-    closed:     the subscription's number, if the change removes it.
-    size:       bytes of its normal form, and of the one that it replaces or removes in an open session.
-    connection: for a durable session, the connection that has asked for it; portion: the journal's portion that has it.
-    asked_us:   when the client asked, microseconds since 1970.
-    warning:    for the answer; see `Done`.
-    """
+    """A subscription change that the matchers have not confirmed."""
 
     session: int
     request: int | None
     closed: int | None
+    """The subscription's number, if the change removes it."""
     size: int
+    """The bytes of the new normal form, plus those of the one that it replaces or removes in an open session."""
     message: SubscriptionChange
     connection: int | None = None
     portion: int = 0
+    """The journal batch that contains the change, for a durable session."""
     asked_us: int = 0
     warning: str = ""
 
@@ -170,7 +163,7 @@ class ClientPublications:
 
 
 class AskedSubscription(NamedTuple):
-    """What the client has asked for. filter: as it has written it. asked_us: when, microseconds since 1970."""
+    """A subscription as the client requested it, with the request time in microseconds since 1970."""
 
     filter: str
     policy: str
@@ -179,83 +172,50 @@ class AskedSubscription(NamedTuple):
 
 @dataclass(slots=True)
 class ClientSubscriptions:
-    """What a client subscribes to.
-
-    held:       by number, the change that opened or last updated the subscription.
-    asked:      by number, what the client has asked for. Missing for a durable session that comes from disk or from
-                another connection point.
-    permission: with which the normal forms were made, or are to be; None if that is not known yet.
-    outdated:   the numbers of those that are still to get a normal form with that permission.
-    closing:    by number, the change that closes a subscription, until the matchers have confirmed it.
-    live:       by number, whether the subscription is open; grows with the numbers used.
-    closed_any: some subscription was ever closed; closed_now: since the last Drained, so that the queue still has to be
-                cleared of it.
-    shared_any: some subscription was ever shared (`shared_groups.py`).
-    serving:    by number, subscriptions that are, or will be, given valid publications; until it is empty, nothing is
-                taken from the outbox.
-    initials:   these, and those to which a given publication may still come live. A durable session has both of them in
-                common with `Session.durable`.
-    unanswered: for a durable session, how many changes the matchers have not confirmed.
-    """
+    """A client's subscriptions. The dictionaries and arrays are indexed by subscription number."""
 
     held: HeldFilters = field(default_factory=HeldFilters)
     asked: dict[int, AskedSubscription] = field(default_factory=dict)
+    """The original requests; missing for durable sessions loaded from disk or from another connection point."""
     closing: dict[int, int] = field(default_factory=dict)
+    """The unsubscribe changes that the matchers have not confirmed."""
     permission: Permission | None = None
     outdated: set[int] = field(default_factory=set)
+    """The subscriptions whose normal form must be rebuilt with the current `permission`."""
     live: np.ndarray[Any, Any] = field(default_factory=lambda: np.zeros(64, np.bool_))
     closed_any: bool = False
     closed_now: bool = False
+    """Whether a subscription was closed in this round, so that its queued notifications must be purged."""
     shared_any: bool = False
     serving: dict[int, Initial] = field(default_factory=dict)
+    """The subscriptions still receiving their initial valid publications. The outbox is paused until none remain."""
     initials: dict[int, Initial] = field(default_factory=dict)
+    """The subscriptions in `serving`, plus those that may still receive a live duplicate of an initial publication."""
     unanswered: int = 0
+    """The number of a durable session's changes that the matchers have not confirmed."""
 
     @property
     def in_force(self) -> bool:
-        """Whether the matchers have everything as it is, for a durable session."""
+        """Whether the matchers have applied all of a durable session's subscription changes."""
         return not self.unanswered and not self.outdated
 
 
 @dataclass(slots=True)
 class ClientTraffic:
-    """What a session has published and received at this connection point, for `client_list.py`.
-
-    durable_sent, durable_dropped: notifications of a durable session; for other sessions the outbox counts them.
-    sample: when an operator last asked, on the clock of Tick, and how many were published and sent by then.
-    rates:  publications and notifications a second between the last two samples; None if that is not known.
-    """
+    """A session's traffic counters for `kittiwake clients`. The outbox counts non-durable notifications."""
 
     published: int = 0
     durable_sent: int = 0
     durable_dropped: int = 0
     sample: tuple[int, int, int] | None = None
+    """(Tick time, published, sent) at the last operator query."""
     rates: tuple[float, float] | None = None
+    """Publications and notifications per second between the last two samples."""
 
 
 @dataclass(slots=True)
 class Session:
-    """A client that has logged in.
-
-    connection:  the number of its connection; None while a durable session has none.
-    key:         names the client to other layers, for what it receives.
-    permission:  of the user that it belongs to.
-    guest:       that of its last connection to this process.
-    guard:       keeps from the client what it may not receive, after the permission has changed; None if that is all.
-    outbox:      its queue; of a durable session it is `durable`, and `outbox` stays empty.
-    holds:       runs that are not delivered before they have a place in the queue: (position, [(exit point, token)]).
-    stalled_ms:  since when there are such runs and nothing was consumed.
-    told_ms:     when the client was last told of drops.
-    greeting:    the arguments of a durable session's Welcome, until the connection is on disk and the matchers have
-                 confirmed all its changes: then the subscriptions that Welcome names are in force.
-    folds:       by number, the subscriptions that have a rule.
-    rules:       what these have in common, if the session is not durable.
-    knows_folds: the client understands what rules tell; knows_shared_rules: shared ones too.
-    context:     the values of `$names`; changed in place, as folds and `durable` hold the same dict.
-    context_filters: its filters with such names; None for a client that has never used a context.
-    moved:       it has all its subscriptions at another connection point too, and waits here for what is underway.
-    arrived:     all of that is in its outbox.
-    """
+    """The state of a logged-in client, or of a durable session whose client is offline."""
 
     connection: int | None
     client_id: str
@@ -268,27 +228,34 @@ class Session:
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
     guard: Guard | None = None
+    """Filters out notifications that a changed permission no longer allows."""
     publications: ClientPublications = field(default_factory=ClientPublications)
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
+    """Deliveries left unconfirmed until the queue has space for them, as (position, [(exit point, token)])."""
     stalled_ms: int | None = None
+    """Since when `holds` has been non-empty without the client consuming anything."""
     drops_reported_ms: int | None = None
     folds: dict[int, FoldedSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
+    """A durable session's Welcome arguments, held until the login is on disk and the matchers are up to date."""
     context: dict[str, Scalar] = field(default_factory=dict)
+    """The values of `$names`. Must be updated in place, because rules and `durable` share this dict."""
     context_filters: ContextFilters | None = None
     moved: bool = False
+    """Whether the client has resubscribed at another connection point, and only awaits in-flight notifications here."""
     arrived: bool = False
+    """Whether all in-flight notifications of a moved client have reached the outbox."""
 
     def __post_init__(self) -> None:
         self.queue = self.outbox
 
     def make_durable(self, durable: DurableSession) -> None:
-        """Replace the in-memory queue by a durable one, and share the state that it saves."""
+        """Replace the in-memory queue with a durable one, and share the state that the durable queue persists."""
         self.queue = self.durable = durable
         self.subscriptions.serving, self.subscriptions.initials = durable.serving, durable.initials
         self.context = durable.context
@@ -305,27 +272,27 @@ class Session:
         return self.subscriptions.asked if self.durable is None else self.durable.subscriptions
 
     def spelling(self, number: int) -> str:
-        """Return the filter of an open subscription as the client has written it, without a rule."""
+        """Return an open subscription's filter as the client wrote it, without its rule."""
         return self.folds[number].filter if number in self.folds else self.subscription_texts[number].filter
 
     @property
     def folded_under(self) -> str | None:
-        """What its user could receive while its rules made their state; None if it has had no rule."""
+        """The receive permission under which the session's rule state was built; None if it never had a rule."""
         return self.rules.receives if self.durable is None else self.durable.receives
 
     @property
     def is_condition(self) -> bool:
-        """Whether it is the session of a defined condition."""
+        """Whether this session runs a defined condition."""
         return self.client_id.startswith(PUBLISHER_PREFIX)
 
     @property
     def is_frozen(self) -> bool:
-        """Whether the state of its rules is on its way to another connection point, and must not change."""
+        """Whether the session's rule state is being moved to another connection point, and must not change."""
         return self.rules.are_stopped or self.queue.frozen
 
     @property
     def is_within_limit(self) -> bool:
-        """Whether everything that is queued is within the queue's limit."""
+        """Whether all queued notifications fit within the queue's limit."""
         return self.queue.admits(self.queue.last)
 
     def context_filter(self, number: int) -> ContextFilter | None:
@@ -334,7 +301,7 @@ class Session:
 
 
 class Refusal(Exception):
-    """Ends a connection; becomes the Bye frame."""
+    """Closes a client connection with a Bye frame that carries the code and reason."""
 
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(reason)

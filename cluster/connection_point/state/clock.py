@@ -1,4 +1,4 @@
-"""The current time, as the events report it."""
+"""The connection point's clock, which is driven by events."""
 
 from __future__ import annotations
 

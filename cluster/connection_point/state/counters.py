@@ -1,4 +1,4 @@
-"""The counters of a connection point. Parts increment them; `ConnectionPoint.gauges` reports them."""
+"""The connection point's counters, which `ConnectionPoint.gauges` reports."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ LOGINS_FOR = {
 
 
 def new_counters() -> Counters:
-    """Return all counters, set to zero."""
     return dict.fromkeys(
         (
             *("accepted", "acknowledged", "rejected", "notifications", "duplicates", "connections", "sessions"),

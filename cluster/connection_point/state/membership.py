@@ -1,4 +1,4 @@
-"""This connection point's place in the cluster."""
+"""The connection point's cluster membership."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from cluster.wire import frames
 
 
 class Output(list[Instruction]):
-    """The instructions that the current event has produced, in order. Parts append; the state machine takes them."""
+    """The instructions that the connection point's components have produced for the current event, in order."""
 
     __slots__ = ("_connections", "_membership")
 

@@ -12,7 +12,6 @@ class ClientTable:
     """Connections and sessions by their keys. The code that opens or ends one also adds or removes its entry."""
 
     connections: dict[int, Connection] = field(default_factory=dict)
-    """Open connections by connection number."""
     sessions: dict[int, Session] = field(default_factory=dict)
     """Sessions by session number, including durable sessions whose client is offline."""
     by_client_id: dict[str, Session] = field(default_factory=dict)
