@@ -38,6 +38,7 @@ from cluster.wire.frames import (
     UNTIL_UNPUBLISHED,
     Acknowledged,
     ClientFrame,
+    KeepIdentifiers,
     Publish,
     PublishAgain,
     Unpublish,
@@ -204,10 +205,17 @@ class MqttPublishing:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
     def merge(self, frames: list[ClientFrame]) -> Iterator[ClientFrame]:
-        """Yield the frames, with adjacent single publications of the same kind merged up to the frame limits."""
+        """Yield the frames, with adjacent single publications of the same kind merged up to the frame limits.
+
+        Packet identifiers that are to be stored go ahead of the pending batch, so a burst of QoS 2 messages waits for
+        one disk write rather than one each.
+        """
         batch: list[Publish] = []
         size = 0
         for frame in frames:
+            if type(frame) is KeepIdentifiers and not frame.request:
+                yield frame
+                continue
             if batch and (
                 type(frame) is not Publish
                 or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)

@@ -144,7 +144,9 @@ class MqttEndpoint(SocketEndpoint):
         owner.system_topics.bytes_received += len(data)
         if self._protocol.received(data, owner.clock.time_us, owner.next_tick) or self._home is not None:
             owner.pending[self._number] = self
-        if link.to_broker and self._home is None:
+        if link.is_over:
+            self.flush()  # end the session now, since the next read may be this client's new connection
+        elif link.to_broker and self._home is None:
             frames, link.to_broker = link.to_broker, []
             owner.turns.submit(self.connection, frames)
 

@@ -27,6 +27,7 @@ from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import (
     ConnackPacket,
     ConnectPacket,
+    DisconnectPacket,
     Properties,
     PubackPacket,
     PublishPacket,
@@ -254,3 +255,26 @@ def test_the_topics_with_an_alias_are_bounded():
     got = PacketReader(1 << 20, version=5, topic_aliases=65_535).feed(b"".join(link.to_client))
     assert [packet.topic for packet in got] == topics
     assert [packet.properties.topic_alias for packet in got] == [*range(1, 19), *[None] * 12] * 2
+
+
+def test_a_burst_of_qos_2_messages_shares_one_disk_write():
+    fleet = Fleet(1, clean_start=False)
+    fleet.send({1: b"".join(encode(PublishPacket("a", b"%d" % n, 2, packet_id=n), 5) for n in range(1, 21))})
+    fleet.assembly.drain(fleet.peer)
+    assert fleet.gauges()["accepted"] == 0
+    fleet.assembly.sync(fleet.peer)
+    fleet.assembly.drain(fleet.peer)
+    assert fleet.gauges()["accepted"] == 20
+    fleet.settle()
+    assert [int(packet.payload) for packet in fleet.got(0)] == list(range(1, 21))
+
+
+def test_a_disconnect_ends_the_session_before_a_connect_in_the_same_round():
+    login = {"clean_start": False, "properties": Properties(session_expiry_interval=60)}
+    fleet = Fleet(1, **login)
+    fleet.assembly.feed(fleet.peer, ClientConnected(2, protocol="mqtt"))
+    goodbye = DisconnectPacket(properties=Properties(session_expiry_interval=0))
+    fleet.send({1: goodbye, 2: ConnectPacket(version=5, client_id="device-1", **login)})
+    fleet.settle()
+    (connack,) = fleet.got(2, ConnackPacket)
+    assert (connack.reason, connack.session_present) == (Reason.SUCCESS, False)
