@@ -169,9 +169,9 @@ def _cost(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:
     for key in ("budget_per_hour", "max_per_million_notifications"):
         if getattr(cost, key) is not None and not any(prices.values()):
             yield ("cost", key), "needs prices in cost.replica_hour"
-    least = sum(prices[layer] * one.min_size for layer, one in layers.items())
+    least = sum(prices[layer] * one.min_replicas for layer, one in layers.items())
     if cost.budget_per_hour is not None and least > cost.budget_per_hour:
-        yield ("cost", "budget_per_hour"), f"{cost.budget_per_hour:g}; the layers' minimum sizes alone cost {least:g}"
+        yield ("cost", "budget_per_hour"), f"{cost.budget_per_hour:g}; the layers' min_replicas alone cost {least:g}"
 
 
 def _forecast(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:

@@ -6,6 +6,7 @@ import msgspec
 
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import MatcherPolicy, ScalingPolicy, Trigger
+from autoscaler.stages.gates import cost_per_hour
 
 
 def summary(policy: ScalingPolicy) -> str:
@@ -23,6 +24,10 @@ def summary(policy: ScalingPolicy) -> str:
         grid = _grid(one) if isinstance(one, MatcherPolicy) else ""
         triggers = "; ".join(map(_trigger, one.triggers))
         lines.append(f"  {layer}: {one.min_replicas} to {one.max_replicas}{grid}, by {triggers}")
+    smallest = {layer: 0 if (one := policy.layers.of(layer)) is None else one.min_size for layer in LAYERS}
+    least, budget = cost_per_hour(policy.cost, smallest), policy.cost.budget_per_hour
+    if budget is not None and least > budget:
+        lines.append(f"  warning: the layers' minimum sizes alone cost {least:g}; budget_per_hour is {budget:g}")
     interest = policy.capacity.known
     if interest is not None:
         lines.append(

@@ -13,6 +13,7 @@ import yaml
 from autoscaler.model.costs import Interest
 from autoscaler.policy import ScalingPolicy, SplitMerge, Utilization
 from autoscaler.policy_file import PolicyFileError, json_schema, load_policy, policy_of
+from autoscaler.summary import summary
 from cluster.errors import ConfigError
 from cluster.yaml_lines import FILE_BYTES, NODES
 from tests import manual
@@ -198,7 +199,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "cost: {budget_per_hour: 0.1, replica_hour: {matcher: 0.2}}",
             4,
             "cost.budget_per_hour",
-            "0.1; the layers' minimum sizes alone cost 0.2",
+            "0.1; the layers' min_replicas alone cost 0.2",
         ),
         (
             "method: linear,",
@@ -368,10 +369,11 @@ def test_a_policy_means_what_a_person_reads() -> None:
     assert policy.layers.matcher.triggers[0].split_above_ms == 90_000
 
 
-def test_the_budget_must_cover_the_smallest_grid() -> None:
+def test_a_budget_below_the_smallest_grid_loads_with_a_warning() -> None:
     text = changed("min_replicas: 1", "min_partitions: 2\n    min_copies: 2")
-    ((_, key, message),) = problems(text + "cost: {budget_per_hour: 3, replica_hour: {matcher: 1}}")
-    assert (key, message) == ("cost.budget_per_hour", "3; the layers' minimum sizes alone cost 4")
+    text += "cost: {budget_per_hour: %d, replica_hour: {matcher: 1}}"
+    assert "minimum sizes alone cost 4; budget_per_hour is 3" in summary(policy_of((text % 3).encode()))
+    assert "warning" not in summary(policy_of((text % 4).encode()))
 
 
 def test_a_trigger_type_that_is_not_text_is_reported() -> None:
