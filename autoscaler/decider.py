@@ -97,7 +97,10 @@ class Decider:
         self._notes: list[str] = []
 
     def decide(self, now_s: float, signals: Signals, clock_s: float | None = None) -> Decision:
-        """Process one metrics interval and return a decision; see `decision.Decides`.
+        """Process one metrics interval and return a decision.
+
+        Between two evaluations (`evaluate_interval_s`) the decision has no targets. The caller may ignore targets,
+        because each decision starts from the sizes in the signals.
 
         Args:
             now_s: Monotonic time, used for windows, delays and rate limits.

@@ -112,18 +112,6 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
         return next((one.target_grid for one in self.layers if one.target_grid and one.changes), None)
 
 
-class Decides(Protocol):
-    """The interface of `Decider` that the live cluster, the simulation and the replay use."""
-
-    def decide(self, now_s: float, signals: Signals) -> Decision:
-        """Process one metrics interval and return a decision. `now_s` is monotonic time in seconds.
-
-        Between two evaluations (`evaluate_interval_s`) the decision has no targets. The caller may ignore targets,
-        because each decision starts from the sizes in the signals.
-        """
-        ...
-
-
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
     """The predicted performance of a layer at one size."""
 

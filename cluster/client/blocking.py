@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
-T = TypeVar("T")
 StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256

@@ -38,7 +38,6 @@ class ReportRule(Rule):
         assert query.every is not None
         self._every_us = query.every
         self._panes = (query.within or query.every) // query.every
-        self._limit = limits.parts
         memory = RowMemory(limit=limits.parts, context=context)
         self._shown = [
             (

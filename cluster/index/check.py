@@ -43,7 +43,6 @@ from cluster.index.structures import (
 )
 
 _ARGUMENTS = {TRUE: 0, RANGE: 2, KINDS: 0, EXACT: 2, NOT_IN: 1, NOT_STRING: 0, NEAR: 3}
-_FREED = 0xFFFFFFFF
 
 
 class Mapped(Protocol):

@@ -76,23 +76,19 @@ class SlotWriter:
     def __init__(self, disk: Disk, local: Disk, slot: int, claim: Claim, settings: TidySettings | None = None) -> None:
         """Take over the slot and recover its write-ahead files. Raises FencedError, OutputError or OSError."""
         self.slot = slot
-        self._disk = disk
         self._local = local
         self._folder = slot_folder(slot)
         self._mutex = threading.Lock()
         self._syncing = threading.Lock()
         self.log = SlotLog(disk, slot, claim, locks=local)
         self._number = 0
-        self.lost_rows = 0
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
-        self.torn_bytes = 0
         old = read_wal(local, slot, self.log.manifest.next)
         for found in old:
             file = local.append(found.path)
             file.sync()  # recovered rows must be as durable as acknowledged ones
             file.close()
         self.next = max([self.log.manifest.next, *(file.next for file in old)])
-        self.torn_bytes = sum(file.torn for file in old)
         self._names: dict[int, str] = {}
         self._inherited: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
         for record in read_records(local, slot, "names"):
@@ -303,7 +299,6 @@ class SlotWriter:
             expected = max(expected, rows.offset + rows.matched.rows)
         if stop > expected:
             lost.append(Lost(expected, stop - 1, kept))
-        self.lost_rows += sum(one.last - one.first + 1 for one in lost)
         return lost
 
     # Publisher watermarks and client ids

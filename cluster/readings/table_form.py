@@ -116,7 +116,7 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
     Raises:
         ReadingsError: The file has no header or is ambiguous. The message starts with `source`.
     """
-    text, separator, skipped = _separator(text, options, source)
+    text, separator, skipped = _separator(text, options)
     first = next(read_rows(blocks_of(text), separator), None)
     if first is not None and first.trouble and not first.rows:
         raise ReadingsError(f"{source}: its first row is not valid CSV: {first.trouble}")
@@ -138,7 +138,7 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
     return form
 
 
-def _separator(text: str, options: TableOptions, source: str) -> tuple[str, str, int]:
+def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
     """Detect the separator, and return (remaining text, separator, number of lines skipped).
 
     A first line such as `sep=;`, which spreadsheets write, sets the separator and is skipped.

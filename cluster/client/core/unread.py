@@ -24,7 +24,6 @@ from cluster.client.core.delivery import Delivery
 from cluster.client.core.inbox import Inbox
 from cluster.language.queue_policy import DISCONNECT
 
-LOOK_S = 0.1
 QUIET_LOOKS = 5
 """A stream that makes no progress for this many inspections counts as unread."""
 LONG_LOOKS = 100

@@ -23,7 +23,6 @@ from cluster.spark.jobs.readings import readings
 from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, Stream, Table, replace_file
 
 TOP = Table("topk", ("quantity", "start", "rank"), month_of="start")
-ORDER = [("value", "descending"), ("time", "descending"), ("station", "ascending"), ("slot", "ascending")]
 
 
 def top(found: DataFrame, k: int, window_s: int, slide_s: int) -> DataFrame:
