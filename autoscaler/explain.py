@@ -104,7 +104,7 @@ def _layer(decision: LayerDecision) -> list[str]:
         )
         lines.append(f"    rests on   {estimate.rests_on}")
     elif estimate.rests_on:
-        lines.append(f"    model      says nothing yet: {estimate.rests_on}")
+        lines.append(f"    model      no estimate yet: {estimate.rests_on}")
     for proposal in decision.proposals:
         size = "missing" if proposal.wanted is None else f"{proposal.wanted:.3g}"
         lines.append(f"    proposal   {proposal.trigger}: {size}, {proposal.reason}")

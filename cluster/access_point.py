@@ -363,7 +363,7 @@ class AccessPoint:
 
     def _retire(self, epoch: int) -> None:
         if self._next is not None and self._next.epoch == epoch:
-            assert self._switched, f"{self._peer} is told that epoch {epoch} has no former one, and has not switched"
+            assert self._switched, f"{self._peer} must retire the view before epoch {epoch}, but has not switched"
             former, self._view = self._view, self._next
             assert former is not None, "a second view before a first"
             self._discard_next()

@@ -120,7 +120,7 @@ def access_warnings(config: Config) -> list[str]:
         everybody = "all users of this machine" if here else f"everybody who reaches {host}"
         lines.append(f"open to {everybody}; kittiwake user add closes it")
     if here and in_container():
-        lines.append(f"nobody outside of this container reaches {host}; kittiwake tls new HOST says how to open it")
+        lines.append(f"{host} is unreachable from outside this container; to open it, see kittiwake tls new HOST")
     return lines
 
 

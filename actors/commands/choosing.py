@@ -113,7 +113,7 @@ def choose(found: list[Running], option: str, *usual: Callable[[Running], bool])
         fitting = [one for one in found if fits(one)]
         if len(fitting) == 1:
             return fitting[0]
-    raise KittiwakeError(f"{len(found)} clusters run here, say which: {option}{these_run(found)}")
+    raise KittiwakeError(f"{len(found)} clusters are running here; select one: {option}{these_run(found)}")
 
 
 def running_in(directory: Path, found: list[Running]) -> Running | None:

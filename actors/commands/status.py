@@ -115,7 +115,7 @@ def rules_line(document: Mapping[str, Any]) -> list[str]:
     behind_ms = max(counters.get("fold_behind_ms", 0) for counters in slices)
     return [
         f"{plural(total('folds'), 'rule')} with {plural(total('fold_rows'), 'key')} in "
-        f"{total('fold_bytes') / 1e6:,.1f} MB: {total('folded'):,} taken, {total('told'):,} told, "
+        f"{total('fold_bytes') / 1e6:,.1f} MB: {total('folded'):,} processed, {total('told'):,} emitted, "
         f"{total('told_late'):,} late, {total('fold_restarts'):,} restarted; clock {duration(behind_ms)} behind"
     ]
 

@@ -69,7 +69,9 @@ def _running(given: str | None) -> Running:
         if not found:
             raise KittiwakeError("no cluster runs here (`kittiwake up` starts one)")
         if len(found) > 1:
-            raise KittiwakeError(f"{len(found)} clusters run here, say which: kittiwake stop NAME{these_run(found)}")
+            raise KittiwakeError(
+                f"{len(found)} clusters are running here; select one: kittiwake stop NAME{these_run(found)}"
+            )
         return found[0]
     config = named_config(given)
     one = running_in(config.directory, found)

@@ -141,7 +141,7 @@ class FittedCapacity:
         load = self.load(rate, subscriptions)
         words = self.model.confidence(layer, sizes, load).words
         if self.model.seen(layer) and not self.knows(layer, sizes, load):
-            return f"{words}; too unsure to size by"
+            return f"{words}; too uncertain to use"
         return words
 
     def confidence(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> Confidence:

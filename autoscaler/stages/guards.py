@@ -70,7 +70,7 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit
     started = sum(max(0, scene.decided.get(layer, 0) - scene.sizes[layer]) for layer in LAYERS)
     headroom = max(0, free - started)
     busy = _words(nodes) if nodes else f"slices are busy for {used:.3g} of {cores:g} cores"
-    return GrowthLimit("cores", "cores", f"{busy}, room for {headroom} more", headroom)
+    return GrowthLimit("cores", "cores", f"{busy}, space for {headroom} more", headroom)
 
 
 def _headroom(cores: float, busy: float, each: float = 1.0) -> int:

@@ -71,7 +71,7 @@ def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | 
     """
     started, stopped = (one.size - present.kept_in(grid) for one in (grid, present))
     if headroom is not None and started > headroom:
-        return "placeable", f"there is room for {headroom} more, {started} are wanted"
+        return "placeable", f"only {headroom} more can be placed, {started} are needed"
     if started and stopped and started + stopped > disruption.max_replicas_moving:
         return "disruption", f"max_replicas_moving {disruption.max_replicas_moving}"
     return None

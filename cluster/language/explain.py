@@ -110,7 +110,7 @@ class Explanation(msgspec.Struct, frozen=True):
         if self.value is not True:
             changes = self.to_change()
             count = "1 predicate" if len(changes) == 1 else f"{len(changes)} predicates"
-            lines.append(f"to match, {count} would have to come out otherwise:")
+            lines.append(f"to match, {count} would need a different result:")
             lines += [f"  {_short(one.text)}" for one in changes]
         return "\n".join(lines)
 

@@ -176,5 +176,5 @@ def _complaint(text: str, position: int) -> str:
         return f"unexpected {character!r} (a value is a literal; NaN and infinities are refused)"
     hint = _HINTS.get(character)
     if hint is None and character.isalpha():
-        hint = "a name with other than ASCII letters, digits, _ and dots stands in backticks"
+        hint = "a name with characters other than ASCII letters, digits, _ and dots needs backticks"
     return f"unexpected {character!r}" + (f": {hint}" if hint else "")

@@ -96,7 +96,7 @@ class _FilterParser(Parser[Tree]):
         if value is True and (self.tokens[self.at + 1][0] in ("end", "and", "or", ")") or self._is_then(self.at + 1)):
             self.at += 1
             return tree.EVERYTHING
-        raise self.error("an attribute stands on the left of its operator, the value on the right")
+        raise self.error("the attribute must be on the left of the operator, and the value on the right")
 
     def _on_attribute(self, attribute: str) -> Tree:
         kind = self.tokens[self.at][0]

@@ -147,8 +147,8 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
             one.add(value)
     if doubt is not None and day_first == month_first:
         raise ReadingsError(
-            f"{attribute} is {doubt!r}, and nothing else in the file tells the day from the month. Say which comes "
-            "first: --dates day-first, --dates month-first"
+            f"{attribute} is {doubt!r}, and nothing else in the file distinguishes the day from the month. Specify "
+            "which comes first: --dates day-first, --dates month-first"
         )
     times = found[-1] if month_first else found[0]
     times.readings = readings

@@ -110,7 +110,7 @@ class Unknowing:
         return Work(partitions**-0.5, 0.0)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
-        return "3 observations at 1 size, this one among them; off by about 80%; too unsure to size by"
+        return "3 observations at 1 size, this one among them; off by about 80%; too uncertain to use"
 
 
 class Knowing(Unknowing):

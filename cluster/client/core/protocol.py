@@ -496,7 +496,7 @@ class ClientProtocol:
     def settle(self) -> set[Inbox]:
         """Finish the migration: deliver the new connection's buffered notifications, and return their inboxes."""
         former, self.former = self.former, None
-        assert former is not None, "no move is under way"
+        assert former is not None, "no migration is in progress"
         touched = former.end()
         if self.state == "open" and former.successor is not None:
             self._output.append(_MOVE_OVER[former.is_whole])

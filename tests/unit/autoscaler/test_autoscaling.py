@@ -170,7 +170,7 @@ def test_room_is_asked_for_and_counts(tmp_path: Path) -> None:
     desk.tick()
     assert desk.control.operation()["wanted"][MATCHER] == [0, 1, 2]
     assert (
-        "there is room for 1 more, 2 are wanted"
+        "only 1 more can be placed, 2 are needed"
         in desk.explain()["decisions"][0]["decision"]["layers"][0]["why_not_more"]
     )
     desk.autoscaling.close()
@@ -258,7 +258,7 @@ def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tm
 
     desk.signals = signals  # type: ignore[method-assign]
     desk.tick()
-    assert "model      says nothing yet: nothing was measured yet: using default" in text_of(desk.explain())
+    assert "model      no estimate yet: nothing was measured yet: using default" in text_of(desk.explain())
     assert "adjusted by the workload summary (the prior)" in text_of(desk.explain())
     rate = 1000.0
     desk.tick(3)
@@ -303,7 +303,7 @@ def test_what_the_machines_have_is_asked_for_and_holds_growth(tmp_path: Path) ->
     desk.tick()
     (entry,) = desk.explain()["decisions"]
     assert entry["decision"]["layers"][0]["why_not_more"] == (
-        "cores: slices are busy for 1.9 of 2 cores, room for 0 more"
+        "cores: slices are busy for 1.9 of 2 cores, space for 0 more"
     )
     desk.autoscaling.close()
 

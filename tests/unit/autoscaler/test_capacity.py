@@ -533,12 +533,12 @@ def test_what_the_deciders_view_rests_on_is_said() -> None:
     told.observe(0, reported(sizes(2), load))
     early = told.rests_on(MATCHER, 1000, 100_000, sizes(2))
     assert early.startswith("1 observation at 1 size, this one among them; off by about ")
-    assert early.endswith("; too unsure to size by")
+    assert early.endswith("; too uncertain to use")
     source = random.Random(9)
     for now in range(1, 200):
         told.observe(now, reported(sizes(2), load._replace(publications_per_s=source.uniform(200, 2000))))
     assert told.rests_on(MATCHER, 1000, 100_000, sizes(2)).startswith("200 observations at 1 size")
-    assert "too unsure" not in told.rests_on(MATCHER, 1000, 100_000, sizes(2))
+    assert "too uncertain" not in told.rests_on(MATCHER, 1000, 100_000, sizes(2))
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])

@@ -273,7 +273,7 @@ policy city-air, auto; connection_point 1, access_point 1, matcher 2, exit_point
     passed     forecast, gates, tolerance, factor, stabilisation, delay, rate, limits
     why not less: utilization asks for it: busiest matcher 94%, target 60%; model: 3 would be 59% busy
   exit_point 1 stays
-    model      says nothing yet: 3 observations at 1 size, this one among them; off by about 80%; too unsure to size by
+    model      no estimate yet: 3 observations at 1 size, this one among them; off by about 80%; too uncertain to use
     proposal   ratio: 1, one for every 4 of 4 matchers
     triggers   1: ratio proposes the most
     passed     forecast, gates, tolerance, factor, stabilisation, delay, rate, limits

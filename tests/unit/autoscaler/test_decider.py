@@ -146,7 +146,7 @@ def test_load_grows_no_further_than_cores_are_free(
     assert decision.targets == targets_
     assert stages(decision).get("cores", (0, None))[1] == blocked
     if cores == 2.0:
-        reason = "cores: slices are busy for 2.1 of 2 cores, room for 0 more"
+        reason = "cores: slices are busy for 2.1 of 2 cores, space for 0 more"
         assert only(decision).why_not_more == reason
 
 
@@ -166,7 +166,7 @@ def node(host: str = "a", cores: float = 2.0, busy: float | None = 1.95, slices:
 @pytest.mark.parametrize(
     ("nodes", "targets_", "why"),
     [
-        ([node()], {}, "the machine is busy for 1.95 of 2 cores, of it slices for 0.6, room for 0 more"),
+        ([node()], {}, "the machine is busy for 1.95 of 2 cores, of it slices for 0.6, space for 0 more"),
         ([node(cores=4)], {"matcher": 4}, ""),  # 3.6 of them can be used
         ([node(cores=4, busy=3.0, slices=2.1)], {"matcher": 3}, ""),
         ([node(busy=1.0, slices=0.21)], {"matcher": 4}, ""),  # a busy slice takes a tenth of a core
@@ -174,7 +174,7 @@ def node(host: str = "a", cores: float = 2.0, busy: float | None = 1.95, slices:
         (
             [node(), node("b", 4.0, 3.7, 0.1)],
             {},
-            "of 2 machines the least busy one, b, is busy for 3.7 of 4 cores, of it slices for 0.1, room for 0 more",
+            "of 2 machines the least busy one, b, is busy for 3.7 of 4 cores, of it slices for 0.1, space for 0 more",
         ),
         ([node(), node("b", 64.0, 63.0, 50.0), node("c", 2.0, 1.0)], {"matcher": 3}, ""),  # full on average
         ([node(), node("b", 4.0, None, None)], {"matcher": 4}, ""),  # one without slices
@@ -417,7 +417,7 @@ def test_all_layers_go_in_one_transition() -> None:
 def test_growth_waits_for_room_and_says_so() -> None:
     decision = decider(policy()).decide(0, seen({"matcher": 2}, busy={"matcher": 0.9}, placeable=1))
     assert decision.targets == {"matcher": 3}
-    assert only(decision).why_not_more == "transition: there is room for 1 more, 2 are wanted"
+    assert only(decision).why_not_more == "transition: only 1 more can be placed, 2 are needed"
     none = decider(policy()).decide(0, seen({"matcher": 2}, busy={"matcher": 0.9}, placeable=0))
     assert none.targets == {}
     assert stages(none)["transition"] == (2, "placeable")

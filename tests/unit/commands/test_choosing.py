@@ -124,7 +124,7 @@ def test_where_nothing_tells_which_they_are_named(start: Start, asked: list[str]
     for result, option in ((abort(), "--config NAME"), (kittiwake("pub", stdin='{"a": 1}'), "--url URL")):
         assert result.exit_code == 1
         assert result.stderr.splitlines() == [
-            f"Error: 2 clusters run here, say which: {option}",
+            f"Error: 2 clusters are running here; select one: {option}",
             f"  lab  at kittiwake://127.0.0.1:7500, data in {lab.directory}",
             f"  roof  at kittiwake://127.0.0.1:7600, data in {roof.directory}",
         ]

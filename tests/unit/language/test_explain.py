@@ -96,7 +96,7 @@ def test_as_text() -> None:
         '      unknown station starts_with "Pza"  -- station is absent',
         "    true    is not true",
         "    * unknown t > 5  -- t is absent",
-        "to match, 1 predicate would have to come out otherwise:",
+        "to match, 1 predicate would need a different result:",
         "  no2 > 40",
     ]
 

@@ -55,7 +55,7 @@ def test_spaces_and_the_spelling() -> None:
         ("latest_per_key(a", "policy latest_per_key: expected ')' after its attribute", 16),
         ("latest_per_key(a, b)", "policy latest_per_key: expected ')' after its attribute", 16),
         ("latest_per_key(a) b", "policy latest_per_key: expected the end after its attribute", 18),
-        ("latest_per_key(é)", "stands in backticks", 15),
+        ("latest_per_key(é)", "needs backticks", 15),
         ("latest_per_key(`a)", "a name that doesn't end", 15),
         ("drop_oldest(a)", "policy drop_oldest takes no attribute", 11),
         ("latest_per_key(\ud800)", "a lone surrogate", 15),
