@@ -123,7 +123,6 @@ class Commands(click.Group):
                 formatter.write_dl([(entry.name.ljust(width), entry.help) for entry in entries])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the subcommand and convert expected errors to exit codes."""
         from actors.commands.failures import friendly
 
         with friendly(ctx):

@@ -56,8 +56,6 @@ ENDED_S = 10.0
 
 
 class Broker:
-    """A handle to a running cluster."""
-
     def __init__(self, endpoints: list[str], admin: Admin, mqtt_addresses: Sequence[str] = ()) -> None:
         self.endpoints = endpoints
         """The URL of each connection point at startup."""

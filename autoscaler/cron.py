@@ -37,8 +37,6 @@ _UNTIL_SUNDAY: Final = re.compile(r"\b(0*[1-7]|mon|tue|wed|thu|fri|sat)-(?:sun|0
 
 @dataclass(frozen=True)
 class Cron:
-    """A validated cron expression."""
-
     expression: str
 
     def last(self, until_s: float, after_s: float, zone: ZoneInfo) -> float | None:

@@ -12,8 +12,6 @@ from autoscaler.inputs.signals import Signals
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
-    """The size that one trigger proposes for a layer."""
-
     trigger: str
     wanted: float | None = msgspec.field(name="wish")
     """Number of slices before rounding up, or None if the trigger's signals are missing."""
@@ -81,8 +79,6 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of one policy evaluation."""
-
     at_s: float
     """Unix time of the evaluation."""
     epoch: int
@@ -113,8 +109,6 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
-    """The predicted performance of a layer at one size."""
-
     size: int
     utilization: float
     """The busiest slice's busy fraction. May exceed 1."""

@@ -18,8 +18,6 @@ _PERIOD = re.compile(r"(?:(\w{3})(?:-(\w{3}))? )?(\d\d):(\d\d)-(\d\d):(\d\d)")
 
 
 class Period(NamedTuple):
-    """A time range on some days of the week."""
-
     days: frozenset[int]
     """Weekdays on which the period starts. 0 is Monday."""
     start: int

@@ -38,8 +38,6 @@ CLUSTER_KEYS = {key for key in Config.__struct_fields__ if key not in ScalingPol
 
 
 class Problem(NamedTuple):
-    """One error in a policy file."""
-
     line: int
     key: str
     """A path such as `layers.matcher.triggers[1].target`, or empty for the whole document."""

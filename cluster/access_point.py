@@ -81,8 +81,6 @@ from cluster.wire.columns import starts, u32
 
 
 class AccessPoint:
-    """The state machine of one access point."""
-
     def __init__(self, slot: int, incarnation: int, config: Config) -> None:
         del incarnation  # only the lanes need it
         self._slot = slot

@@ -65,8 +65,6 @@ OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire})
 
 
 class Machine(Protocol):
-    """The interface of each layer's state machine."""
-
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event and return the resulting instructions, in order."""
         ...

@@ -229,7 +229,6 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
 
 
 def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
-    """Run the named Spark job, as a batch or a stream, with the command-line options in `given`."""
     with _analytics():
         from cluster.spark.jobs import running
         from cluster.spark.jobs.options import JobOptions, folder_of

@@ -37,7 +37,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
 
 
 def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
-    """Combine option decorators into one, keeping their order in the help text."""
 
     def add(command: Command) -> Command:
         for decorator in reversed(decorators):

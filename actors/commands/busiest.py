@@ -39,7 +39,6 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
 
 
 def describe(document: dict[str, Any]) -> str:
-    """Format the busiest subscriptions as a table below the total match rate."""
     rows: list[tuple[str, ...]] = [("CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S")]
     for one in document["subscriptions"]:
         rows.append(

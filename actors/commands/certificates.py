@@ -22,8 +22,6 @@ THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 
 
 class Certificates(NamedTuple):
-    """A generated set of certificates, in PEM format."""
-
     authority: bytes
     """The CA certificate, which clients must trust."""
     server: bytes

@@ -71,8 +71,6 @@ def check(
 
 @dataclass(slots=True)
 class FilterCounts:
-    """The result of applying a filter to many readings."""
-
     readings: int = 0
     """Number of readings that a cluster with default limits would accept."""
     matching: int = 0

@@ -129,7 +129,6 @@ def spelling(one: Running, found: list[Running]) -> str:
 
 
 def these_run(found: list[Running]) -> str:
-    """Format one line per cluster, starting with the --config value that selects it."""
     return "".join(f"\n  {spelling(one, found)}  at {_url_of(one)}, data in {one.config.directory}" for one in found)
 
 

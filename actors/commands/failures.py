@@ -24,8 +24,6 @@ _SHOWN = 100  # characters of a filter shown around an error
 
 
 class Interrupted(Exception):
-    """A signal interrupted the command."""
-
     def __init__(self, number: int) -> None:
         self.number = number
         super().__init__(signal.Signals(number).name)
@@ -39,7 +37,6 @@ class CommandFailure(click.ClickException):
 
 @contextlib.contextmanager
 def friendly(ctx: click.Context) -> Iterator[None]:
-    """Convert a command's expected exceptions to an error message and an exit code."""
     try:
         yield
     except FilterError as error:

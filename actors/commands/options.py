@@ -24,8 +24,6 @@ def _found_url(ctx: click.Context, param: click.Parameter, url: str) -> str:
 
 
 class ClientOptions(NamedTuple):
-    """The options with which a command connects as a client."""
-
     url: str
     client_id: str | None = None
     """None generates a random id."""

@@ -33,8 +33,6 @@ EXAMPLE = '{"station": "roof", "no2": 45}'
 
 @dataclass(slots=True)
 class LineCounts:
-    """Counts of the input lines by outcome."""
-
     unit: str = "line"
     """The word for one input in messages: `line`, or `reading` for arguments."""
     line: int = 0

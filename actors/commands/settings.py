@@ -21,8 +21,6 @@ WIDTH = 118
 
 
 class Setting(NamedTuple):
-    """One configuration key."""
-
     key: str
     value: str
     """The default value as YAML."""

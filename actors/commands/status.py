@@ -66,7 +66,6 @@ async def _snapshot(config: Config) -> TopView:
 
 
 def overview(view: TopView, config: Config, width: int, *, color: bool = False) -> str:
-    """Return the full `top` screen, followed by the client addresses and the data directory."""
     addresses = [str(one["client_address"]) for one in view.status.get("members", []) if one.get("client_address")]
     mqtt = [str(one["mqtt_address"]) for one in view.status.get("members", []) if one.get("mqtt_address")]
     failed = view.status.get("users", {}).get("failed")
@@ -96,7 +95,6 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
 
 
 def disk_line(document: Mapping[str, Any]) -> list[str]:
-    """Return a line that lists the processes waiting for disk space, or an empty list if there are none."""
     waiting = ["coordinator"] if document.get("coordinator", {}).get("disk_full") else []
     members = document.get("members", [])
     waiting += [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("disk_full")]
@@ -131,7 +129,6 @@ def lost_members(document: dict[str, Any]) -> list[str]:
 
 
 def describe(document: dict[str, Any]) -> str:
-    """Return the status document as text: a summary, and a line for each slot with its counters."""
     summary = [f"cluster {document.get('name')}: {document.get('state')}", f"view {document.get('epoch')}"]
     if has_copies(document):
         summary.append(f"matchers in {grid_words(document['matcher_grid'])}")

@@ -127,7 +127,6 @@ class Live:
         self._ended = asyncio.Event()
 
     async def run(self, interval_s: float) -> None:
-        """Refresh the screen until the user quits, then restore the terminal."""
         view = await snapshot(self._admin)  # fail before switching screens if the cluster does not respond
         loop = asyncio.get_running_loop()
         with _raw(self._keys), _taken(self._out):

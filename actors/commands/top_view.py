@@ -46,8 +46,6 @@ class TopView:
 
 @dataclass(frozen=True)
 class _Row:
-    """One table row, for a slice or for a whole layer."""
-
     layer: str
     who: str
     state: str

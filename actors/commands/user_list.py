@@ -70,7 +70,6 @@ def _cells(usage: Usage) -> tuple[str, ...]:
 
 
 def _logs_in_by(one: User) -> str:
-    """Describe a user's login methods, for example `a secret, a password until 2026-12-24T21:30:00Z`."""
     ways = []
     for text in one.secrets:
         kind, _, until = text.partition(" until ")

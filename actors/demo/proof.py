@@ -86,8 +86,6 @@ CITY = (
 
 @dataclass(slots=True)
 class Pace:
-    """The demo's intervals and timeouts."""
-
     live_s: float
     """Interval between progress updates."""
     poll_s: float = 0.05
@@ -100,8 +98,6 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class DemoOutcome:
-    """The result of the demo."""
-
     right: bool
     """Whether the deliveries matched the oracle's."""
     operations: list[dict[str, Any]]

@@ -18,8 +18,6 @@ DELAYS_KEPT = 1 << 21
 
 @dataclass(slots=True)
 class SubscriberCounts:
-    """One subscriber's delivery counts."""
-
     delivered: int = 0
     """Distinct publications received."""
     duplicates: int = 0

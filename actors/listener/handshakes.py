@@ -32,8 +32,6 @@ READ_BYTES = 64 << 10
 
 
 class Handshaking(Protocol):
-    """A connection whose TLS handshake is in progress."""
-
     def advance_handshake(self, context: ssl.SSLContext) -> Exception | None:
         """Run one handshake step on the handshake thread. Return None if the handshake is complete."""
 

@@ -19,8 +19,6 @@ GET = ord("G")
 
 
 class WebRules(NamedTuple):
-    """Restrictions on WebSocket clients."""
-
     origins: Sequence[str]
     message_bytes: int
     """Maximum message size. A message is buffered until it is complete."""

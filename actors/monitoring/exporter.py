@@ -179,8 +179,6 @@ class Exporter:
 
 
 class _Families(Collector):
-    """Converts Series, which must be grouped by metric, to prometheus-client metric families."""
-
     def __init__(self, taken: Callable[[], list[Series]]) -> None:
         self._taken = taken
 

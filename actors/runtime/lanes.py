@@ -39,8 +39,6 @@ log = logging.getLogger("kittiwake")
 
 
 class Dispatch(Protocol):
-    """A callback that passes an event to the state machine."""
-
     def __call__(self, event: Event, decoding_ns: int = 0) -> None: ...
 
 

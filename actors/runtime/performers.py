@@ -50,14 +50,10 @@ class LoginChecker(Protocol):
 
 
 class Closing(Protocol):
-    """A resource that is closed when the shell stops."""
-
     def close(self) -> None: ...
 
 
 class OutputSink(Protocol):
-    """Writes an exit point's matched output."""
-
     def perform(self, instruction: Instruction) -> None:
         """Execute an output instruction, or buffer it until `flush`. An exception from either stops the shell."""
         ...

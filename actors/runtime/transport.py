@@ -36,8 +36,6 @@ NONCE_BYTES = 32
 
 
 class Identity(NamedTuple):
-    """Identifies the process at one end of a lane."""
-
     layer: str
     slot: int
     incarnation: int

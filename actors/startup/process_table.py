@@ -14,8 +14,6 @@ _LISTEN = "0A"
 
 
 class Listener(NamedTuple):
-    """A listening TCP socket and a process that has it open."""
-
     pid: int
     host: str
     port: int

@@ -13,8 +13,6 @@ SYSTEMD_S = 30.0
 
 
 class Service(NamedTuple):
-    """A systemd service."""
-
     unit: str
     own: bool
     """Whether it is a user service rather than a system service."""

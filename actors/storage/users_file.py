@@ -188,7 +188,6 @@ class UsersFile:
 
 
 def stamp_of(path: Path) -> Stamp:
-    """Return a file's modification time, size and inode, or None if it does not exist."""
     try:
         found = path.stat()
     except OSError:

@@ -28,8 +28,6 @@ END_S = 3.0
 
 
 class WebChild:
-    """The parent's handle to the web process."""
-
     def __init__(self, config: Config, listener: socket.socket, say: Callable[[str], None]) -> None:
         self.url = page_url(config, listener)
         self.started = asyncio.Event()

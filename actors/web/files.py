@@ -25,8 +25,6 @@ CACHE_FOR_EVER = "public, max-age=31536000, immutable"
 
 
 class StaticBody:
-    """A constant response body, compressed once in advance."""
-
     def __init__(self, content: bytes, content_type: str) -> None:
         self._content = content
         self._compressed = gzip.compress(content, mtime=0)

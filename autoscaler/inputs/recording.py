@@ -92,8 +92,6 @@ Row = dict[str, Any]
 
 
 class RecordingError(KittiwakeError):
-    """A recording of signals is unreadable or invalid."""
-
     code = "recording"
 
 

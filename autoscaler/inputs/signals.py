@@ -45,8 +45,6 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
-    """The metrics of one slice in one interval."""
-
     layer: str
     slot: int
     useful_share: float | None = None
@@ -72,8 +70,6 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):
-    """The processor load of one node in one interval."""
-
     host: str
     cores: float
     busy: float | None = None
@@ -83,8 +79,6 @@ class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Signals(msgspec.Struct, frozen=True, kw_only=True):
-    """The metrics of the whole cluster in one interval."""
-
     interval_s: float
     epoch: int
     sizes: dict[str, int]

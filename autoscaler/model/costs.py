@@ -82,8 +82,6 @@ BYTE_SECONDS: Final = 2e-9
 
 
 class Load(NamedTuple):
-    """The workload of the whole cluster."""
-
     publications_per_s: float
     subscriptions: float
     notifications_per_publication: float = 0.0

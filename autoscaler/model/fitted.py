@@ -137,7 +137,6 @@ class FittedCapacity:
         return self.model.capacity(layer, grown, load) > self.model.capacity(layer, sizes, load) * (1 + GAIN)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
-        """Return a sentence for the operator about the observations behind the layer's predictions."""
         load = self.load(rate, subscriptions)
         words = self.model.confidence(layer, sizes, load).words
         if self.model.seen(layer) and not self.knows(layer, sizes, load):

@@ -20,8 +20,6 @@ FEW: Final = 20
 
 
 class Level(NamedTuple):
-    """The current status of a latency objective."""
-
     burning: str | None
     """The window that is alerting (`fast` or `slow`), or None."""
     fast: float | None
@@ -66,8 +64,6 @@ class Window:
 
 
 class Watch:
-    """Tracks the burn rates of one latency objective."""
-
     def __init__(self, objective: Objective) -> None:
         self.objective = objective
         rates = objective.burn_rate

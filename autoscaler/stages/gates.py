@@ -16,8 +16,6 @@ MICRO = 1e-9
 
 
 class Gated(NamedTuple):
-    """The largest size that the cost gates allow."""
-
     size: int
     word: str | None
     """The reason code of the gate that limited the size, or None."""

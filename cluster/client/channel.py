@@ -67,7 +67,6 @@ class Channel:
             raise request.error
 
     def flush(self) -> None:
-        """Write all pending frames now, if there is a connection."""
         if self._flush_handle is not None:
             self._flush_handle.cancel()
             self._flush_handle = None

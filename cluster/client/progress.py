@@ -13,8 +13,6 @@ from cluster.wire.frames import OVERLOADED
 
 
 class Progress:
-    """The state of one `publish_many` call."""
-
     def __init__(self, channel: Channel, level: int, valid_for_ms: int) -> None:
         self._channel = channel
         self._level = level

@@ -51,8 +51,6 @@ class ResultLimits(NamedTuple):
 
 
 class ResultPublication(NamedTuple):
-    """A condition's result, ready to publish."""
-
     payload: bytes
     key: str
     """The replacing key, or "" for none."""

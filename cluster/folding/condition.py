@@ -29,8 +29,6 @@ OFF, PENDING, ON, ENDING = range(4)
 
 
 class ConditionRow(FoldRow, array_like=True, tag=10):
-    """The per-key state of a `when` rule."""
-
     state: int = OFF
     state_us: int = NEVER
     """The time at which PENDING or ENDING times out."""

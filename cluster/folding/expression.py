@@ -29,14 +29,10 @@ AGGREGATES = ("mean", "min", "max", "sum", "count")
 
 
 class Constant(msgspec.Struct, frozen=True):
-    """A literal number, string or bool."""
-
     value: Scalar
 
 
 class PresentValue(msgspec.Struct, frozen=True):
-    """The value of an attribute in the current reading."""
-
     name: str
 
 
@@ -49,8 +45,6 @@ class Arithmetic(msgspec.Struct, frozen=True):
 
 
 class Absolute(msgspec.Struct, frozen=True):
-    """`abs(operand)`."""
-
     operand: ValueNode
 
 

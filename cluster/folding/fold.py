@@ -55,8 +55,6 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 class FoldState(msgspec.Struct, array_like=True):
-    """The serialised state of a rule."""
-
     format: int
     query: str
     told: int

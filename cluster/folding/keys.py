@@ -33,8 +33,6 @@ _decode = msgspec.msgpack.Decoder(list[Scalar]).decode
 
 
 class AttributeKey(msgspec.Struct, frozen=True):
-    """A key component that is the value of an attribute."""
-
     name: str
 
     def __str__(self) -> str:
@@ -42,8 +40,6 @@ class AttributeKey(msgspec.Struct, frozen=True):
 
 
 class PublisherKey(msgspec.Struct, frozen=True):
-    """A key component that is the publisher's client id."""
-
     def __str__(self) -> str:
         return "publisher()"
 

@@ -36,7 +36,6 @@ class OnlyRule(Rule):
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Update the key's state with a reading, and emit the reading if the condition holds."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)

@@ -105,7 +105,6 @@ class PeriodRule(Rule):
         return not row.count
 
     def describe(self, row: PeriodRow, now_us: int) -> str:
-        """Describe how many readings are buffered, and when they will be flushed."""
         return f"{row.count} readings are held, for {seconds_text(row.due_us - now_us)} more"
 
     def size(self, row: PeriodRow) -> int:

@@ -49,5 +49,4 @@ class QuotaRule(Rule):
         )
 
     def size(self, row: QuotaRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE

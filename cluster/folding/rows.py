@@ -27,8 +27,6 @@ class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RuleResult(msgspec.Struct, gc=False):
-    """A result that a rule emits to its subscriber."""
-
     what: str
     """The result type: entered, left, silent, back, reading, urgent, report or full."""
     at_us: int
@@ -50,8 +48,6 @@ class RuleResult(msgspec.Struct, gc=False):
 
 
 class FoldRow(msgspec.Struct, array_like=True):
-    """The base class of a rule's per-key state."""
-
     time_us: int = 0
     """The time of the key's latest reading or timer. It never decreases."""
     due_us: int = NEVER
@@ -69,8 +65,6 @@ def size_of(arrival: Arrival | None) -> int:
 
 
 class FoldLimits(msgspec.Struct, frozen=True):
-    """Limits on the state of one rule."""
-
     keys: int = 10_000
     parts: int = 10_000
     """Maximum number of `top` candidates, values in a window, or buffered readings."""

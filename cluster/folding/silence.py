@@ -12,8 +12,6 @@ from cluster.language.context import Context
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
-    """The per-key state of a `silent` rule."""
-
     heard_us: int = 0
     """The time of the key's latest reading or, before the first one, the time when watching started."""
     is_silent: bool = False
@@ -65,7 +63,6 @@ class SilenceRule(Rule):
         return f"the last reading arrived {seconds_text(now_us - row.heard_us)} ago"
 
     def size(self, row: SilenceRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + size_of(row.newest)
 
     def current(self, row: SilenceRow) -> list[RuleResult]:
@@ -133,7 +130,6 @@ class WatchedConditionRule(Rule):
         return f"{condition.describe(row.condition, now_us)}; {silence.describe(row.silence, now_us)}"
 
     def size(self, row: WatchedRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         return ROW_SIZE + self.condition.size(row.condition) + ROW_SIZE
 
     def current(self, row: WatchedRow) -> list[RuleResult]:

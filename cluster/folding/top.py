@@ -108,7 +108,6 @@ class TopRule(Rule):
         return len(one.outranked_by) < self._top
 
     def fire(self, row: TopRow, at_us: int) -> list[RuleResult]:
-        """Drop expired candidates, and emit those that move up into the top k."""
         begin = at_us - self._within_us
         left = [one for one in row.candidates if one.time_us > begin]
         results: list[RuleResult] = []

@@ -53,8 +53,6 @@ _COUNTED_FROM = 1 << 16  # payload bytes; for smaller batches, allocating for th
 
 
 class DecodedBatch:
-    """A validated and decoded batch of publications."""
-
     __slots__ = ("_memory", "at", "count", "lengths", "payload", "rejected")
 
     def __init__(

@@ -396,8 +396,6 @@ class Matcher:
 
 
 class _Part(NamedTuple):
-    """The publications of a batch whose results go to one exit point."""
-
     exit_point: int
     sequence: int
     """The exit point's sequence number of the first publication."""

@@ -8,8 +8,6 @@ from cluster.messages.ids import Peer
 
 
 class Received(NamedTuple):
-    """A message arrived from `peer`."""
-
     peer: Peer
     message: Any
 
@@ -27,8 +25,6 @@ class LaneDown(NamedTuple):
 
 
 class ClientConnected(NamedTuple):
-    """A client connection was accepted."""
-
     connection: int
     """The shell's id for the connection, which is never reused."""
     address: str = ""
@@ -73,8 +69,6 @@ class ClientReads(NamedTuple):
 
 
 class ClientClosed(NamedTuple):
-    """A client's socket was closed by either side."""
-
     connection: int
 
 

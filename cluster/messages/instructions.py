@@ -11,8 +11,6 @@ from cluster.messages.membership import Member
 
 
 class Send(NamedTuple):
-    """Send the message to `peer`."""
-
     peer: Peer
     message: Message
 
@@ -31,8 +29,6 @@ class Connect(NamedTuple):
 
 
 class SendClient(NamedTuple):
-    """Write the bytes to the client's socket."""
-
     connection: int
     data: bytes
 
@@ -50,8 +46,6 @@ class PauseClient(NamedTuple):
 
 
 class ResumeClient(NamedTuple):
-    """Resume reading from the client's socket."""
-
     connection: int
 
 

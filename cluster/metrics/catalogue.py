@@ -27,8 +27,6 @@ PREFIX = "kittiwake_"
 
 
 class Kind(Enum):
-    """The Prometheus metric type."""
-
     COUNTER = "counter"
     GAUGE = "gauge"
     HISTOGRAM = "histogram"
@@ -45,8 +43,6 @@ PHASE_BUCKETS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_
 
 @dataclass(frozen=True)
 class Metric:
-    """The definition of one Prometheus metric."""
-
     name: str
     """The full name as used in queries, without a histogram's _bucket, _sum and _count suffixes."""
     kind: Kind

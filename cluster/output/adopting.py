@@ -52,8 +52,6 @@ def _await(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
 
 
 class Adopted(NamedTuple):
-    """The result of sealing abandoned write-ahead files."""
-
     rows: int
     failed: dict[int, str]
     """The error message of each slot that could not be sealed."""

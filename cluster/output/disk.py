@@ -39,8 +39,6 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """The file operations on one directory tree."""
-
     def create(self, path: str) -> File:
         """Create or truncate a file, creating its parent folders if needed."""
 

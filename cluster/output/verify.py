@@ -25,8 +25,6 @@ from cluster.output.write_ahead import read_wal
 
 
 class Finding(NamedTuple):
-    """One result of the integrity check."""
-
     problem: bool
     """True for a problem, False for a harmless note."""
     slot: int
@@ -137,8 +135,6 @@ class _SegmentCheck:
 
 
 class _Duplicates:
-    """Counts duplicates in a stream of numbers, and tracks the smallest duplicate."""
-
     def __init__(self) -> None:
         self.numbers = NumberSet()
         self.count = 0

@@ -92,8 +92,6 @@ class Place(NamedTuple):
 
 @dataclass(slots=True)
 class Scan:
-    """The result of scanning a write-ahead file."""
-
     whole: list[Place] = field(default_factory=list)
     """The valid records, in order."""
     damaged: list[tuple[int, int]] = field(default_factory=list)

@@ -66,8 +66,6 @@ _GROUPED = re.compile(rf"[+-]?\d{{1,3}}(?P<mark>[.,{_MARKS}])\d{{3}}(?:(?P=mark)
 
 
 class ColumnKind(enum.Enum):
-    """The inferred type of a CSV column."""
-
     NUMBER = "numbers"
     TRUTH = "true and false"
     TEXT = "text"

@@ -75,8 +75,6 @@ class _Series:
 
 @dataclass(slots=True)
 class _Weather:
-    """The simulated city's current weather."""
-
     wind: float
     """Wind speed in m/s."""
     rain: float

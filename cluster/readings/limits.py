@@ -57,8 +57,6 @@ class Limit(Settings, frozen=True):
 
 
 class Limits(Settings, frozen=True):
-    """The contents of a file of air-quality limit values."""
-
     coverage: Coverage = Coverage()
     limits: tuple[Limit, ...] = ()
 

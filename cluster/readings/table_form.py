@@ -77,8 +77,6 @@ class TableOptions:
 
 @dataclass(slots=True)
 class TableForm:
-    """The detected format of a CSV file."""
-
     encoding: str
     separator: str
     names_line: int

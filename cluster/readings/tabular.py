@@ -67,8 +67,6 @@ class CsvFile:
 
 
 class _Pass:
-    """One pass over a CSV file, from start to end."""
-
     def __init__(self, file: str, form: TableForm, blocks: Blocks, report: ReadingsReport, progress: CsvFile) -> None:
         self._file = file
         self._form = form

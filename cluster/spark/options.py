@@ -15,8 +15,6 @@ OPTIONS = ("path", "filter", "columns", "startingOffsets", "maxOffsetsPerTrigger
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The validated options of one Spark read."""
-
     path: str
     """The log's folder, or a pyarrow or fsspec URI."""
     filter: Filter | None = None

@@ -42,8 +42,6 @@ _log = logging.getLogger(__name__)
 
 
 class MatchedOutput(DataSource):
-    """The Spark data source for a cluster's matched output."""
-
     @classmethod
     def name(cls) -> str:
         return "kittiwake"

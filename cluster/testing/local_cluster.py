@@ -255,8 +255,6 @@ class LocalCluster:
 
 
 class _Transport(asyncio.Transport):
-    """The client's side of an in-process connection."""
-
     def __init__(self, cluster: LocalCluster, peer: Peer, number: int, protocol: asyncio.Protocol) -> None:
         super().__init__()
         self._cluster = cluster

@@ -43,8 +43,6 @@ class Hook(Settings, frozen=True, omit_defaults=True):
 
 
 class DirectoryAnswer(NamedTuple):
-    """The directory's answer to a login."""
-
     role: str = ""
     """The user's role, or "" if the login is rejected."""
     seconds: int = 0

@@ -48,8 +48,6 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
 
 
 class TokenHolder(NamedTuple):
-    """The identity in a valid token."""
-
     user: str
     roles: tuple[str, ...]
     """The role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim."""

@@ -59,8 +59,6 @@ def decode(decoder: msgspec.msgpack.Decoder[T], body: bytes | memoryview) -> T:
 
 
 class FrameTooLargeError(CodecError):
-    """A frame's length prefix exceeds the size limit."""
-
     code = "too_large"
 
     def __init__(self, announced: int, limit: int) -> None:

@@ -40,8 +40,6 @@ class AccessDenied(KittiwakeError):
 
 @dataclass(slots=True)
 class OperatorLogin:
-    """An operator's active login."""
-
     user: str
     request: LoginRequest
     ends_s: float

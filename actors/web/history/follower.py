@@ -55,8 +55,6 @@ _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class History:
-    """The stored history of the given quantities."""
-
     def __init__(self, config: Config, quantities: Collection[str]) -> None:
         self.quantities = frozenset(quantities)
         self.zone = ZoneInfo(config.web.readings.timezone)

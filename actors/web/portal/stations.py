@@ -14,8 +14,6 @@ NAME_CHARACTERS_MAX = 256
 
 
 class Stations:
-    """The series of one quantity, by station name."""
-
     def __init__(self, needed: HoursNeeded) -> None:
         self.series: OrderedDict[str, StationSeries] = OrderedDict()
         self.rows: dict[str, StationRow] = {}

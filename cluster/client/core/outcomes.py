@@ -12,15 +12,11 @@ from cluster.wire.frames import TokenRenewed, Welcome
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The login succeeded."""
-
     welcome: Welcome
 
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """These inboxes have received notifications."""
-
     inboxes: set[Inbox]
 
 

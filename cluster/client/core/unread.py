@@ -33,8 +33,6 @@ FORGOTTEN_LOOKS = 30
 
 
 class Unread:
-    """Detects one client's unread streams."""
-
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
 

@@ -19,8 +19,6 @@ Unreported = dict[str, tuple[int, dict[int, int]]]
 
 
 class Losses:
-    """The removed notifications of one session."""
-
     def __init__(self) -> None:
         self._dropped = self._dead = 0
         self.unreported: Unreported = {}

@@ -40,8 +40,6 @@ KEPT = 200_000
 
 
 class SessionMarks(Watermarks):
-    """The watermarks of one session that has moved."""
-
     def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
         super().__init__(KEPT)
         self.since_ms: int | None = None

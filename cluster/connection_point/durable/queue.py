@@ -25,8 +25,6 @@ class SharedUsage:
 
 
 class UnsettledQueue:
-    """The unsettled notifications of one durable session."""
-
     def __init__(self, number: int, usage: SharedUsage, config: Durable) -> None:
         self._number = number
         self._usage = usage

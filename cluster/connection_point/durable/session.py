@@ -202,7 +202,6 @@ class DurableSession(SessionQueue):
         return position in self._queue.entries
 
     def take_counts(self) -> tuple[int, int]:
-        """Return the numbers of quota drops and of dead letters since the last call."""
         return self._losses.take_counts()
 
     def find(self, publisher: str, sequence: int) -> dict[str, Any] | None:

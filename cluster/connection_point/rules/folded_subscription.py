@@ -98,8 +98,6 @@ SessionT = TypeVar("SessionT", bound=_Session)
 
 @dataclass(slots=True, eq=False)
 class FoldedSubscription(Generic[SessionT]):
-    """A subscription that has a rule, with its rule state."""
-
     session: SessionT
     number: int
     filter: str

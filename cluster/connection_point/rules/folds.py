@@ -348,7 +348,6 @@ class Folds:
     # Time ------------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Advance the rules' clock, and queue the results of due timers."""
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self._grace_us
         elif self.away_since_us:

@@ -79,7 +79,6 @@ class FilterJudge:
         self._out.append(Send(COORDINATOR_PEER, AskSeen()))
 
     def tick(self) -> None:
-        """Retry a timed-out request for attribute statistics, or answer the next waiting clients."""
         if self._asked_ms is None:
             self._answer()
         elif self._clock.now_ms - self._asked_ms > FRESH_MS:

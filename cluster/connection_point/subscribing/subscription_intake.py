@@ -61,8 +61,6 @@ class _AcceptedSubscription(NamedTuple):
 
 
 class SubscriptionIntake:
-    """Opens and closes subscriptions."""
-
     def __init__(
         self,
         config: Config,

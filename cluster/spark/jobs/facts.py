@@ -107,8 +107,6 @@ class Phase(msgspec.Struct, frozen=True):
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """All data shown in the HTML report."""
-
     timezone: str
     summary: interest.Summary | None
     readings: int

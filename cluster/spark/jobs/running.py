@@ -50,8 +50,6 @@ def columns_of(name: str) -> tuple[str, ...]:
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True):
-    """The location and format of a job's input."""
-
     path: str
     """A matched output folder or, with the format "parquet", any Parquet files with the same columns."""
     format: str = "kittiwake"
@@ -74,8 +72,6 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class Progress:
-    """The progress of one streaming query."""
-
     rows: int = 0
     rows_per_second: float = 0.0
     """The processing rate of the last micro-batch."""

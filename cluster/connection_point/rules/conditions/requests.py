@@ -35,8 +35,6 @@ RENEWALS_PER_LEASE: Final = 4
 
 @dataclass(slots=True)
 class AskedCondition:
-    """A client's request that was passed to the coordinator."""
-
     request: int
     message: ConditionRequest
     answer: ConditionAnswer | None = None

@@ -92,8 +92,6 @@ class Filing:
 
 @dataclass(slots=True, eq=False)
 class ContextFilter:
-    """One subscription's filter with context variables."""
-
     template: Tree
     predicates: list[SharedPredicate]
     """The template's predicates that use variables, left to right."""

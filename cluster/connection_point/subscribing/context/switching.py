@@ -67,8 +67,6 @@ CLOCKS_US = 1_000_000
 
 @dataclass(slots=True)
 class ContextRequests:
-    """One client's pending SetContext requests."""
-
     session: Session
     waiting: deque[tuple[int | None, SetContext]] = field(default_factory=deque)
     """The requests that have not been started, each with its connection."""
@@ -91,8 +89,6 @@ class ContextChange:
 
 
 class ContextSwitching:
-    """Applies the context changes of all clients."""
-
     def __init__(
         self,
         clock: Clock,
