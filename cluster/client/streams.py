@@ -361,7 +361,7 @@ class Subscription(_Subscribed):
         requests = self._channel.protocol.requests
         if self._end is not None or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
-        await self._channel.call(requests.tell_again(self.id))
+        await self._channel.call(requests.emit_state(self.id))
 
     async def fit(self) -> Fit:
         """Check the filter against the attributes of recent publications; see `Client.fit`."""
@@ -411,10 +411,10 @@ async def check_fit(channel: Channel, number: int) -> Fit:
         raise RefusedError("this cluster does not report the attributes of recent readings", code="unknown")
     if not requests.closable(number):
         raise RefusedError(f"subscription {number} is not open", code="closed")
-    judged = (await channel.call(requests.judge(number))).judged
-    assert judged is not None, "a successful Judge request has a Judged reply"
+    fit = (await channel.call(requests.check_fit(number))).fit
+    assert fit is not None, "a successful CheckFit request has a FitChecked reply"
     misfits = [
         Misfit(name, readings, having, tuple(found), tuple(wanted), alike)
-        for name, readings, having, found, wanted, alike in judged.misfits
+        for name, readings, having, found, wanted, alike in fit.misfits
     ]
-    return Fit(judged.possible, tuple(misfits), judged.publications)
+    return Fit(fit.possible, tuple(misfits), fit.publications)

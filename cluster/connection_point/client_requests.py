@@ -131,10 +131,10 @@ class ClientRequests:
                 connection.allowance -= parts.contexts.set_context(session, frame)
             case frames.Define():
                 parts.condition_requests.define(connection, session, frame)
-            case frames.Judge():
+            case frames.CheckFit():
                 connection.allowance -= parts.filter_judge.judge(session, frame)
-            case frames.TellAgain():
-                connection.allowance -= parts.folds.tell_again(session, frame)
+            case frames.EmitState():
+                connection.allowance -= parts.folds.emit_state(session, frame)
             case frames.KeepIdentifiers() | frames.SetWill() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
             case frames.EndTurn(request, cost_us):

@@ -315,9 +315,9 @@ class Assembly:
         Args:
             kept: Given the number of messages that the slice has on a lane, returns how many still arrive.
         """
-        underway = {lane: list(messages) for lane, messages in self.lanes.items() if lane[0] == peer}
+        in_flight = {lane: list(messages) for lane, messages in self.lanes.items() if lane[0] == peer}
         self.stop(peer, self.incarnations[peer])
-        for lane, messages in underway.items():
+        for lane, messages in in_flight.items():
             arriving = messages[: kept(len(messages))]
             if arriving and lane[1] != COORDINATOR_PEER:
                 self.lanes[lane] = deque(arriving)

@@ -60,12 +60,12 @@ class SessionDisk:
         self._listening_us = 0
         self._waiting: deque[Store] = deque()
 
-    def ask(self, portion: Store) -> None:
+    def ask(self, batch: Store) -> None:
         """Queue a write batch until `sync`."""
-        self._waiting.append(portion)
+        self._waiting.append(batch)
 
     def asked(self) -> list[Write]:
-        return [write for portion in self._waiting for write in portion.writes]
+        return [write for batch in self._waiting for write in batch.writes]
 
     @property
     def waiting(self) -> int:
@@ -75,10 +75,10 @@ class SessionDisk:
         """Apply the oldest `count` batches, or all. Return the number of the last one, or None if none was queued."""
         upto = None
         for _ in range(len(self._waiting) if count is None else min(count, len(self._waiting))):
-            portion = self._waiting.popleft()
-            for write in portion.writes:
+            batch = self._waiting.popleft()
+            for write in batch.writes:
                 self._write(write)
-            upto = portion.number
+            upto = batch.number
         return upto
 
     def crash(self) -> None:

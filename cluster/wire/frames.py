@@ -19,9 +19,9 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
     Pong                             ->
     Unpublish                        ->                             withdraw a retained publication
                                      <-   Done
-    Judge                            ->                             check a subscription against recent publications
-                                     <-   Judged
-    TellAgain                        ->                             re-emit the current state of a rule
+    CheckFit                         ->                             check a subscription against recent publications
+                                     <-   FitChecked
+    EmitState                        ->                             re-emit the current state of a rule
                                      <-   Done | Refused
     SetAside                         ->                             durable sessions: pause unread subscriptions
                                      <-   Done | Refused
@@ -280,7 +280,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
     """
 
 
-class Judge(Frame, frozen=True, array_like=True, tag=12, gc=False):
+class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
     """Ask whether a subscription can match publications like the recent ones. Requires `Welcome.judges`."""
 
     request: int
@@ -300,7 +300,7 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """The conditions whose results are the input, instead of readings."""
 
 
-class TellAgain(Frame, frozen=True, array_like=True, tag=13, gc=False):
+class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
     """Ask a subscription's rule to re-emit its current state, such as the keys for which its condition holds.
 
     The results arrive before or after Done, as notifications with `Facts.initial` set.
@@ -368,7 +368,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     sets_aside: bool = False
     """Whether the broker supports SetAside."""
     judges: bool = False
-    """Whether the broker supports Judge."""
+    """Whether the broker supports CheckFit."""
     flight_bytes: int = 1 << 20
     """Maximum bytes of notifications sent and not yet reported as consumed."""
     client_id: str = ""
@@ -449,7 +449,7 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     late: bool = False
     """Whether the reading arrived after the rule's clock had passed its timestamp."""
     initial: bool = False
-    """Whether this repeats existing state in reply to TellAgain."""
+    """Whether this repeats existing state in reply to EmitState."""
 
 
 class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
@@ -594,8 +594,8 @@ class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
     conditions: list[DefinedCondition]
 
 
-class Judged(Frame, frozen=True, array_like=True, tag=76, gc=False):
-    """The reply to Judge: whether the subscription can match publications like the recent ones."""
+class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
+    """The reply to CheckFit: whether the subscription can match publications like the recent ones."""
 
     request: int
     possible: bool
@@ -670,9 +670,9 @@ ClientFrame = (
     | SetWill
     | PublishAgain
     | EndTurn
-    | Judge
+    | CheckFit
     | Define
-    | TellAgain
+    | EmitState
     | SetContext
     | RenewToken
 )
@@ -689,7 +689,7 @@ ServerFrame = (
     | Move
     | Held
     | KeptIdentifiers
-    | Judged
+    | FitChecked
     | Defined
     | TokenRenewed
 )

@@ -155,7 +155,7 @@ def results_of_spark(spark, path, midnights, limit):
 
     top = topk.top(found, 10, DAY_S, DAY_S).where(F.unix_seconds("end").isin(midnights))
     hourly = Limit(name="hour", set="test", quantity="no2", averaging="hour", value=limit, unit="µg/m³")
-    hours_above = exceedances.exceedances(exceedances.judged(found, Limits(limits=(hourly,)), "UTC"))
+    hours_above = exceedances.exceedances(exceedances.compare_with_limits(found, Limits(limits=(hourly,)), "UTC"))
     above = F.col("value") > limit
     was_above = F.lag(above, 1, False).over(Window.partitionBy("station").orderBy("time", "offset"))
     turns = no2.withColumn("was_above", was_above).where(above != F.col("was_above"))

@@ -248,7 +248,7 @@ class Player:
         self._say(name, frames.SetAside(self._request(name), *columns))
 
     def _do_judge(self, words: list[str], command: str) -> None:
-        self._say(words[0], frames.Judge(self._request(words[0]), int(words[1])))
+        self._say(words[0], frames.CheckFit(self._request(words[0]), int(words[1])))
 
     def _do_goodbye(self, words: list[str], command: str) -> None:
         self._say(words[0], frames.Goodbye())
@@ -515,9 +515,9 @@ def show_frame(frame: frames.ServerFrame) -> str:
             return f"Notify  {'; '.join(rows)}"
         case frames.Held(subscriptions):
             return f"Held  {'; '.join(f'{number} {policy} {text}' for number, text, policy in subscriptions)}"
-        case frames.Judged(request, possible, publications, misfits):
+        case frames.FitChecked(request, possible, publications, misfits):
             found = "".join(f"; {Misfit(*misfit)}" for misfit in misfits)
-            return f"Judged  request {request}: {'possible' if possible else 'impossible'} of {publications}{found}"
+            return f"FitChecked  request {request}: {'possible' if possible else 'impossible'} of {publications}{found}"
         case frames.Dropped(reason, notifications, counts):
             return f"Dropped  {notifications} by {reason}: {counts}"
         case frames.Bye(code, reason):

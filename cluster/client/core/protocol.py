@@ -48,10 +48,10 @@ from cluster.wire.frames import (
     Defined,
     Done,
     Dropped,
+    FitChecked,
     Goodbye,
     Held,
     Hello,
-    Judged,
     Move,
     MoveOver,
     Notify,
@@ -291,7 +291,7 @@ class ClientProtocol:
         elif isinstance(frame, Ping):
             if self.state == "open":
                 self._output.append(_PONG)
-        elif isinstance(frame, Done | Refused | Judged | Defined):
+        elif isinstance(frame, Done | Refused | FitChecked | Defined):
             request = self.requests.answer(frame)
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)

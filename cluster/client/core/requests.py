@@ -28,17 +28,17 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import (
     INITIAL_NONE,
     INITIAL_VALID,
+    CheckFit,
     Define,
     Defined,
     DefinedCondition,
     Done,
-    Judge,
-    Judged,
+    EmitState,
+    FitChecked,
     Refused,
     SetAside,
     SetContext,
     Subscribe,
-    TellAgain,
     Unpublish,
     Unsubscribe,
 )
@@ -58,8 +58,8 @@ Kind = Literal[
     "restore",
     "unpublish",
     "set aside",
-    "judge",
-    "tell again",
+    "check fit",
+    "emit state",
     "context",
     "restore context",
     "define",
@@ -74,12 +74,12 @@ class Request:
         error: The exception for the broker's refusal, if any.
         lost: Whether the client ended before the reply.
         repeated: Whether the request has been sent before.
-        judged: The reply to a Judge request.
+        fit: The reply to a CheckFit request.
         conditions: The reply to a Define request.
     """
 
     __slots__ = (
-        *("error", "filter", "id", "instance", "judged", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
+        *("error", "filter", "fit", "id", "instance", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
         "repeated",
         *("conditions", "define", "sequence", "settled", "values"),
     )
@@ -106,7 +106,7 @@ class Request:
         self.numbers = self.kept = b""
         self.define: Define | None = None
         self.conditions: list[DefinedCondition] = []
-        self.judged: Judged | None = None
+        self.fit: FitChecked | None = None
         self.error: KittiwakeError | None = None
         self.lost = self.repeated = False
 
@@ -220,9 +220,9 @@ class Requests:
         self._send(request)
         return request
 
-    def judge(self, number: int) -> Request:
+    def check_fit(self, number: int) -> Request:
         """Request a check of a subscription against the attributes of recent publications."""
-        return self._request("judge", number, "", "", None)
+        return self._request("check fit", number, "", "", None)
 
     def define(self, frame: Define) -> Request:
         """Request that a condition be defined or removed, or that conditions be listed."""
@@ -234,9 +234,9 @@ class Requests:
             self._send(request)
         return request
 
-    def tell_again(self, number: int) -> Request:
+    def emit_state(self, number: int) -> Request:
         """Request that a subscription's rule re-emit its current state."""
-        return self._request("tell again", number, "", "", None)
+        return self._request("emit state", number, "", "", None)
 
     def set_context(
         self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None
@@ -299,7 +299,7 @@ class Requests:
         self._restoring.clear()
         self._to_restore.clear()
 
-    def answer(self, frame: Done | Refused | Judged | Defined) -> Request:
+    def answer(self, frame: Done | Refused | FitChecked | Defined) -> Request:
         """Apply the broker's reply, and return the request that it completes.
 
         Raises:
@@ -312,13 +312,13 @@ class Requests:
         self._restore(RESTORES_IN_FLIGHT)
         if request.kind == "context" and isinstance(frame, Done):
             self.context = {name: one for name, one in (self.context | request.values).items() if one is not None}
-        if request.kind in ("unpublish", "set aside", "tell again", "context", "restore context"):
+        if request.kind in ("unpublish", "set aside", "emit state", "context", "restore context"):
             if isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
-        if request.kind in ("judge", "define"):
-            if isinstance(frame, Judged):
-                request.judged = frame
+        if request.kind in ("check fit", "define"):
+            if isinstance(frame, FitChecked):
+                request.fit = frame
             elif isinstance(frame, Defined):
                 request.conditions = frame.conditions
             elif isinstance(frame, Refused):
@@ -362,7 +362,9 @@ class Requests:
     def check(self) -> None:
         assert all(request.id == id for id, request in self._pending.items())
         about = (
-            one for one in self._pending.values() if one.number != NO_NUMBER and one.kind not in ("judge", "tell again")
+            one
+            for one in self._pending.values()
+            if one.number != NO_NUMBER and one.kind not in ("check fit", "emit state")
         )
         assert all(request.number in self._entries for request in about)
         assert self._restoring <= self._pending.keys()
@@ -401,10 +403,10 @@ class Requests:
             self._output.append(encode_frame(Unpublish(request.id, request.instance, request.sequence, request.key)))
         elif request.define is not None:
             self._output.append(encode_frame(request.define))
-        elif request.kind == "judge":
-            self._output.append(encode_frame(Judge(request.id, request.number)))
-        elif request.kind == "tell again":
-            self._output.append(encode_frame(TellAgain(request.id, request.number)))
+        elif request.kind == "check fit":
+            self._output.append(encode_frame(CheckFit(request.id, request.number)))
+        elif request.kind == "emit state":
+            self._output.append(encode_frame(EmitState(request.id, request.number)))
         elif request.kind in ("context", "restore context"):
             self._output.append(encode_frame(SetContext(request.id, request.values, whole=request.kind != "context")))
         elif request.kind == "set aside":

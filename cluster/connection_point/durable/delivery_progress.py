@@ -175,8 +175,8 @@ class DeliveryProgress:
         if deliveries <= 1:
             self._retry(position)
         else:
-            doubled_ms = RETRY_MS << min(deliveries - 2, 32)
-            self.delayed[position] = now_ms + min(doubled_ms, RETRY_MS_MAX)
+            backoff_ms = RETRY_MS << min(deliveries - 2, 32)
+            self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
 
     def retry_due(self, now_ms: int) -> bool:
         """Retry the refused notifications whose delay is over; return whether there were any."""

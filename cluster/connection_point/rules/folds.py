@@ -43,7 +43,7 @@ from cluster.messages import ValidPublication
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
-from cluster.wire.frames import Done, Facts, Refused, TellAgain
+from cluster.wire.frames import Done, EmitState, Facts, Refused
 
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
@@ -180,7 +180,7 @@ class Folds:
             if folded.failure is not None:
                 self._push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
 
-    def tell_again(self, session: Session, frame: TellAgain) -> int:
+    def emit_state(self, session: Session, frame: EmitState) -> int:
         """Resend a rule's current state, such as its active alarms. Return the estimated CPU time in microseconds."""
         folded = session.folds.get(frame.number)
         if folded is None or folded.fold is None:

@@ -20,7 +20,7 @@ from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
 from cluster.wire import frames
 
 FRESH_MS = 1_000
-JUDGE_US = 100
+CHECK_US = 100
 """Estimated CPU time of a filter check in microseconds, plus one for each 100 bytes of the normal form."""
 WAITING_MAX = 10_000
 ANSWERED_AT_ONCE = 20
@@ -44,12 +44,12 @@ class FilterJudge:
         self._asked_ms: int | None = None
         """When the pending request for statistics was sent; None if there is none."""
 
-    def judge(self, session: Session, frame: frames.Judge) -> int:
-        """Handle a Judge request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
+    def judge(self, session: Session, frame: frames.CheckFit) -> int:
+        """Handle a CheckFit request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
         if not session.permission.unrestricted_receive:
             reason = "only users who may receive everything can check a filter against recent publications"
             self._out.write(session, frames.Refused(frame.request, "permission", reason, None, None))
-            return JUDGE_US
+            return CHECK_US
         held = session.subscriptions.held.get(frame.number)
         form = None if held is None else held.normal_form
         if form is None or len(self._waiting) >= WAITING_MAX:
@@ -58,21 +58,21 @@ class FilterJudge:
             )
             code = "closed" if form is None else "too_many"
             self._out.write(session, frames.Refused(frame.request, code, reason, None, None))
-            return JUDGE_US
+            return CHECK_US
         if form == encode_normal(NOTHING):
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
             self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
-            return JUDGE_US
+            return CHECK_US
         if shared_name(form):
             reason = f"subscription {frame.number} gets the results of a shared rule, and no readings"
             self._out.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
-            return JUDGE_US
+            return CHECK_US
         self._waiting.append((session, session.connection, frame.request, form))
         if self._seen_ms is not None and self._clock.now_ms - self._seen_ms <= FRESH_MS:
             self._answer()
         elif self._asked_ms is None:
             self._ask()
-        return JUDGE_US + len(form) // 100
+        return CHECK_US + len(form) // 100
 
     def _ask(self) -> None:
         self._asked_ms = self._clock.now_ms
@@ -100,4 +100,4 @@ class FilterJudge:
                 (one.attribute, one.readings, one.having, list(one.found), list(one.wanted), one.alike)
                 for one in fit.misfits
             ]
-            self._out.write(session, frames.Judged(request, fit.possible, self._seen.readings, misfits))
+            self._out.write(session, frames.FitChecked(request, fit.possible, self._seen.readings, misfits))

@@ -56,7 +56,7 @@ def station_map(facts: Facts, set_: str) -> str:
     if not placed:
         return ""
     over = exceeded(facts.compliance, set_)
-    judged = {one.station for one in facts.compliance if one.set == set_}
+    assessed = {one.station for one in facts.compliance if one.set == set_}
     width, height, margin = 420.0, 420.0, 30.0
     south, north = min(lat for _, lat, _ in placed), max(lat for _, lat, _ in placed)
     west, east = min(lon for _, _, lon in placed), max(lon for _, _, lon in placed)
@@ -70,10 +70,10 @@ def station_map(facts: Facts, set_: str) -> str:
         x = round(width / 2 + (lon - centre) * KM_PER_DEGREE * narrow * per_km, 2)
         y = round(height / 2 - (lat - middle) * KM_PER_DEGREE * per_km, 2)
         wrong = over.get(one.name, [])
-        kind = grade(len(wrong))[1] if one.name in judged else "none"
-        words = _about(one, wrong, one.name in judged)
+        kind = grade(len(wrong))[1] if one.name in assessed else "none"
+        words = _about(one, wrong, one.name in assessed)
         circle = tag("circle", cx=x, cy=y, r=11.5, class_=f"station {kind}")
-        count = text(x, y + 4.5, str(len(wrong)) if one.name in judged else "·", class_=f"on {kind}", anchor="middle")
+        count = text(x, y + 4.5, str(len(wrong)) if one.name in assessed else "·", class_=f"on {kind}", anchor="middle")
         marks.append(tag("g", title(words), circle, count))
     scale_km = next(
         each for each in (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000) if each >= span_km / 8
@@ -87,8 +87,8 @@ def station_map(facts: Facts, set_: str) -> str:
     return picture(width, height, f"Map of the stations by limits of {set_} exceeded", *marks, scale, north_mark)
 
 
-def _about(one: Station, wrong: Sequence[Compliance], judged: bool) -> str:
-    if not judged:
+def _about(one: Station, wrong: Sequence[Compliance], assessed: bool) -> str:
+    if not assessed:
         return f"{one.name}: nothing measured here has a limit"
     if not wrong:
         return f"{one.name}: all limits kept"

@@ -55,7 +55,7 @@ def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
     return spark.createDataFrame(rows, LIMIT_COLUMNS)
 
 
-def judged(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
+def compare_with_limits(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
     """Join each averaging period with the limits that apply to it, adding the boolean column `above`."""
     wanted: set[Averaging] = {limit.averaging for limit in limits.limits}
     spoken_of = sorted({limit.quantity for limit in limits.limits})
@@ -141,7 +141,7 @@ def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     limits = _given(options)
-    compared = judged(readings(log, options.columns), limits, options.columns.timezone).cache()
+    compared = compare_with_limits(readings(log, options.columns), limits, options.columns.timezone).cache()
     runs = episodes(compared)
     return [
         FinishedTable(EXCEEDANCES, exceedances(compared)),

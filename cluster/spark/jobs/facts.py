@@ -182,8 +182,8 @@ def gather(
     )
     if early is not None:
         early(begun)
-    judged = exceedances.judged(found.where(F.col("station").isNotNull()), options.limits, zone).cache()
-    runs = exceedances.episodes(judged)
+    compared = exceedances.compare_with_limits(found.where(F.col("station").isNotNull()), options.limits, zone).cache()
+    runs = exceedances.episodes(compared)
     timed = read(delay.COLUMNS).select(*delay.COLUMNS).persist(StorageLevel.MEMORY_AND_DISK)
     bucket_s, delays = _delays(timed)
     counted = [tuple(row) for row in interest.sums(read(interest.COLUMNS)).select(*interest.SUM_COLUMNS).collect()]
@@ -191,14 +191,14 @@ def gather(
         begun,
         whole=True,
         summary=interest.summary(counted, options),
-        compliance=_compliance(judged, runs),
+        compliance=_compliance(compared, runs),
         episodes=_episodes(runs),
         bucket_s=bucket_s,
         delays=delays,
         phases=_phases(timed, options),
         epochs=[one.epoch for one in delay.epochs_seen(timed)],
     )
-    for frame in (found, judged, timed):
+    for frame in (found, compared, timed):
         frame.unpersist()
     return facts
 
@@ -210,8 +210,8 @@ def _units(limits: Limits) -> dict[str, str]:
     return {**dict(QUANTITIES.values()), **{limit.quantity: limit.unit for limit in limits.limits}}
 
 
-def _compliance(judged: DataFrame, runs: DataFrame) -> list[Compliance]:
-    frame = exceedances.compliance(judged, runs).select(*Compliance.__struct_fields__)
+def _compliance(compared: DataFrame, runs: DataFrame) -> list[Compliance]:
+    frame = exceedances.compliance(compared, runs).select(*Compliance.__struct_fields__)
     return [Compliance(*row) for row in frame.orderBy("limit", "station", "year").collect()]
 
 

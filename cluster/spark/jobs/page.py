@@ -103,8 +103,8 @@ def _summary(facts: Facts) -> str:
     ]
     for each in _sets(facts):
         wrong = charts.exceeded(facts.compliance, each)
-        judged = {one.station for one in facts.compliance if one.set == each}
-        cards.append((each, f"{len(wrong)} of {len(judged)}", "stations with a limit exceeded"))
+        assessed = {one.station for one in facts.compliance if one.set == each}
+        cards.append((each, f"{len(wrong)} of {len(assessed)}", "stations with a limit exceeded"))
     if facts.summary is not None:
         said = facts.summary
         rate = f"{said.publications_per_second:,.0f} a second over {said.seconds:,.0f} s"

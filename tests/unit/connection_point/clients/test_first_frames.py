@@ -80,7 +80,7 @@ def test_each_frame_but_hello_is_malformed_before_the_login(edge: Edge) -> None:
     others = (
         *(frames.Publish(1, 1, b"", b""), frames.Subscribe(1, 0, "a == 1", "block"), frames.Unsubscribe(1, 0)),
         *(frames.Consumed(0), frames.Pong(), frames.Goodbye(), frames.Moved(), frames.Settle(b"", b"")),
-        *(frames.Unpublish(1, None, 1), frames.SetAside(1, b"", b""), frames.Judge(1, 0), frames.TellAgain(1, 0)),
+        *(frames.Unpublish(1, None, 1), frames.SetAside(1, b"", b""), frames.CheckFit(1, 0), frames.EmitState(1, 0)),
         *(frames.SetContext(1, {}), frames.Define(1, "list"), frames.MoveOver(False), frames.RenewToken("")),
         *FOR_MQTT,
     )

@@ -404,7 +404,7 @@ def test_what_holds_now_is_not_told_to_a_client_whose_queue_is_full() -> None:
     edge.deliver((1, 1, [(edge.session_number(connection), [1])]), payload=READING)
     answers = []
     for request in range(2, 100):
-        edge.say(connection, frames.TellAgain(request, 1))
+        edge.say(connection, frames.EmitState(request, 1))
         edge.drain()
         answers += [type(frame) for frame in edge.heard(connection) if isinstance(frame, frames.Done | frames.Refused)]
     assert answers == [frames.Done] * 3 + [frames.Refused] * 95
