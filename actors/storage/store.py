@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from actors.storage.database import StoreError, open_database, transaction
-from cluster.coordinator.memory import CoordinatorMemory, Operation, decode_memory, decode_operation
 from cluster.coordinator.operations import HISTORY
+from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 
 FORMAT = 2
 """The file's user_version. Format 1 lacks the trailing fields of the state, which then take their defaults.
@@ -67,12 +67,12 @@ class CoordinatorStore:
             raise StoreError(f"{path}: {error}") from error
         self._database = open_database(path, FORMAT, _OPEN, timeout_s=1.0)
 
-    def read(self) -> tuple[CoordinatorMemory | None, list[Operation]]:
+    def read(self) -> tuple[StoredState | None, list[Operation]]:
         """Return the saved state (None if there is none) and the operation history, oldest first. Raises StoreError."""
         try:
             row = self._database.execute("SELECT data FROM memory").fetchone()
             entries = self._database.execute("SELECT document FROM history ORDER BY number").fetchall()
-            memory = None if row is None else decode_memory(row[0])
+            memory = None if row is None else decode_state(row[0])
             return memory, [decode_operation(document.encode()) for (document,) in entries]
         except (sqlite3.Error, msgspec.DecodeError, AttributeError, TypeError) as error:
             raise StoreError(f"{self._path}: {error}") from error

@@ -110,7 +110,7 @@ class PendingChange:
     """The bytes of the new normal form, plus those of the one that it replaces or removes in an open session."""
     message: SubscriptionChange
     connection: int | None = None
-    portion: int = 0
+    journal_batch: int = 0
     """The journal batch that contains the change, for a durable session."""
     asked_us: int = 0
     warning: str = ""

@@ -2,7 +2,7 @@
 
 machine            the state machine: cluster states and event dispatch
 records            the state of each slice's process
-memory             the state stored on disk: view, target and operation history
+stored             the state stored on disk: view, target and operation history
 shared             the state that all components share
 
 target             the desired slots, and the next view towards them
@@ -25,7 +25,7 @@ watcher            detects failures and timeouts
 measures           metrics and autoscaler input
 status_document    the document behind `kittiwake status`
 attributes         queries the matchers for recently published attributes
-questions          forwards `why`, `clients` and `usage` to the connection points
+queries          forwards `why`, `clients` and `usage` to the connection points
 definitions        the list of conditions and its access control
 conditions         distributes and starts conditions, and expires leases
 users              distributes the user list

@@ -37,9 +37,11 @@ class Arrivals:
         self._expected: Collection[Peer] = set(expected_slots(config))
         if shared.view is not None:
             self._expected = {member.peer for member in shared.view.members}
-            for member in (*shared.view.members, *shared.memory.leaving):
+            for member in (*shared.view.members, *shared.stored.leaving):
                 serves = member.layer == CONNECTION_POINT
-                shared.records[member.peer] = SliceRecord(member.incarnation, 0, connected=False, lets_in=serves)
+                shared.records[member.peer] = SliceRecord(
+                    member.incarnation, 0, connected=False, accepts_clients=serves
+                )
 
     def start(self, *, cold: bool) -> None:
         """Start the slices' processes, unless they survived a coordinator crash.
@@ -48,12 +50,12 @@ class Arrivals:
         """
         shared = self._shared
         if shared.state is State.GATHERING:
-            shared.memory.configured = self._configured
+            shared.stored.configured = self._configured
             self._roster.spawn(sorted(self._expected))
         elif cold:
             shared.state = State.SERVING
-            shared.memory.client_addresses.clear()
-            self._steps.want_what_is("the cluster was stopped")
+            shared.stored.client_addresses.clear()
+            self._steps.keep_current_slots("the cluster was stopped")
             self._recoveries.replace(list(shared.records), "the cluster was stopped")
 
     def join(self, peer: Peer, join: Join) -> None:
@@ -77,12 +79,12 @@ class Arrivals:
         record.join = join
         record.heard_ms = shared.now_ms
         record.connected = True
-        if record.lets_in:
+        if record.accepts_clients:
             self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed an update
         if join.client_address:
             addresses = f"{join.client_address} {join.mqtt_address}".rstrip()
-            shared.memory.client_addresses[peer.slot] = addresses  # persisted before the slice enters a view
+            shared.stored.client_addresses[peer.slot] = addresses  # persisted before the slice enters a view
         if shared.state is State.GATHERING:
             self._begin_if_all_are_there()
         elif shared.state is State.RESUMING:
@@ -95,7 +97,7 @@ class Arrivals:
         elif shared.recovery is not None:
             self._recoveries.connect()
         else:
-            self._steps.go_on()
+            self._steps.advance()
 
     def _begin_if_all_are_there(self) -> None:
         shared = self._shared
@@ -103,10 +105,10 @@ class Arrivals:
         if any(record.join is None for _, record in records):
             return
         view = shared.view = first_view([record.member(peer) for peer, record in records], self._configured[COPIES])
-        install = shared.memory.view = view.install()
-        shared.memory.epoch = view.epoch
-        shared.memory.want(target_of(view))
-        shared.remember()
+        install = shared.stored.view = view.install()
+        shared.stored.epoch = view.epoch
+        shared.stored.want(target_of(view))
+        shared.persist()
         shared.state = State.INSTALLING
         shared.out += [Send(peer, install) for peer, _ in records]
 
@@ -117,11 +119,11 @@ class Arrivals:
         if shared.state is State.INSTALLING:
             if all(record.installed for record in shared.records.values()):
                 shared.state = State.SERVING
-                self._roster.let_in(shared.in_force.connection_points)
+                self._roster.open_to_clients(shared.in_force.connection_points)
         elif shared.recovery is not None:
             self._recoveries.answered(peer, message)
         else:
-            self._steps.go_on()
+            self._steps.advance()
 
     def resume(self) -> None:
         """Resume the work that a coordinator crash interrupted, once every slice has rejoined or is considered dead.
@@ -135,13 +137,13 @@ class Arrivals:
                 return
         shared.state = State.SERVING
         undecided = self._steps.undecided
-        buried = self._recoveries.buried()
+        dead_incarnations = self._recoveries.dead_incarnations()
         dead = [
             peer
             for peer, record in sorted(shared.records.items())
-            if shared.in_view(peer) and self._is_dead(peer, record, buried)
+            if shared.in_view(peer) and self._is_dead(peer, record, dead_incarnations)
         ]
-        if dead or buried:
+        if dead or dead_incarnations:
             if undecided:
                 self._steps.abandon("the coordinator was started anew")
             self._recoveries.replace(dead, "it did not come again")
@@ -152,11 +154,11 @@ class Arrivals:
             for peer, record in sorted(shared.records.items())
             if record.join is not None and not record.left and (undecided or shared.in_view(peer))
         )
-        self._roster.let_in(view.connection_points)
-        self._steps.take_up(peers, "the coordinator was started anew")
+        self._roster.open_to_clients(view.connection_points)
+        self._steps.resume(peers, "the coordinator was started anew")
 
-    def _is_dead(self, peer: Peer, record: SliceRecord, buried: Mapping[Peer, int]) -> bool:
+    def _is_dead(self, peer: Peer, record: SliceRecord, dead_incarnations: Mapping[Peer, int]) -> bool:
         """Return whether the slot needs a replacement process. A leaving slice that did not rejoin needs none."""
         if record.join is None:
             return peer in self._expected
-        return record.dead or record.incarnation <= buried.get(peer, 0)
+        return record.dead or record.incarnation <= dead_incarnations.get(peer, 0)

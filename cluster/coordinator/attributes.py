@@ -12,7 +12,7 @@ from cluster.language.fitting import Seen
 from cluster.messages import AskSeen, Peer, SeenLately, Send
 
 
-class AttributeQuestions:
+class AttributeQueries:
     """Queries one matcher per copy, because each copy sees different publications, and merges the replies.
 
     If a crash loses a reply, the connection point repeats its request.

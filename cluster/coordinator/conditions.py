@@ -64,8 +64,8 @@ class ConditionKeeper:
         self._roster = roster
         self._limits = config.filter_limits
         self._lease_ms = 1000 * config.folding.shared_lease_s
-        self._list = DefinitionList(shared.memory, config)
-        self._spread = shared.memory.conditions_version
+        self._list = DefinitionList(shared.stored, config)
+        self._distributed = shared.stored.conditions_version
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
         """When StartCondition was last sent, by the condition's generation."""
@@ -74,12 +74,12 @@ class ConditionKeeper:
     def start(self) -> None:
         """Load the conditions from the configuration."""
         self._list.configure()
-        self._go_on()
+        self._advance()
 
     def users_changed(self) -> None:
         """Apply changed user permissions to the conditions."""
         self._list.follow_users()
-        self._spread_changes()
+        self._distribute()
 
     def take(self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce) -> None:
         """Handle a connection point's request or report about conditions."""
@@ -93,7 +93,7 @@ class ConditionKeeper:
                 self._list.reported(message)
             case DefinitionsInForce(version):
                 self._shared.records[peer].conditions_version = version
-        self._go_on()
+        self._advance()
 
     def _requested(self, peer: Peer, request: ConditionRequest) -> None:
         if request.action == "list":
@@ -104,7 +104,7 @@ class ConditionKeeper:
             return
         removed = self._change(request.action, request.definition)
         if request.number:
-            incarnation, version = self._shared.records[peer].incarnation, self._shared.memory.conditions_version
+            incarnation, version = self._shared.records[peer].incarnation, self._shared.stored.conditions_version
             self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
 
     def _change(self, action: str, definition: Definition) -> list[Definition]:
@@ -122,10 +122,10 @@ class ConditionKeeper:
                 raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
         elif command.action != "list":
             self._change(command.action, read_definition(command.name, command.text, command.of, self._limits))
-        self._go_on()
+        self._advance()
         return {
             "conditions": [self._described(one) for _, one in sorted(self._list.by_name.items())],
-            "version": self._spread,
+            "version": self._distributed,
             "in_force": self._version_in_force(),
         }
 
@@ -144,7 +144,7 @@ class ConditionKeeper:
         for name in names:
             if now_ms - self._renewed_ms[name] > self._lease_ms:
                 self._list.discard(name)
-        self._go_on()
+        self._advance()
 
     @property
     def _is_whole(self) -> bool:
@@ -153,25 +153,25 @@ class ConditionKeeper:
         serves = shared.state is State.SERVING and shared.recovery is None
         return serves and shared.sessions.knows_all(shared.in_force.connection_points)
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Distribute list changes, start conditions and send the replies that are due."""
-        self._spread_changes()
+        self._distribute()
         if self._list.by_name and self._is_whole:
-            self._start_homeless()
+            self._start_unplaced()
         if self._awaited:
             in_force = self._version_in_force()
             self._awaited = [one for one in self._awaited if one.version > in_force or not self._answered(one)]
 
-    def _spread_changes(self) -> None:
+    def _distribute(self) -> None:
         shared = self._shared
-        if self._spread != shared.memory.conditions_version:
-            self._spread = shared.memory.conditions_version
-            shared.remember()
+        if self._distributed != shared.stored.conditions_version:
+            self._distributed = shared.stored.conditions_version
+            shared.persist()
             for peer, record in sorted(shared.records.items()):
-                if record.lets_in and record.join is not None:
+                if record.accepts_clients and record.join is not None:
                     self._roster.send_definitions(peer)
 
-    def _start_homeless(self) -> None:
+    def _start_unplaced(self) -> None:
         shared = self._shared
         started_ms, self._started_ms = self._started_ms, {}
         load: dict[Peer, int] = {}
@@ -180,7 +180,7 @@ class ConditionKeeper:
                 continue
             if one.state == "running":
                 self._list.reported(ConditionReport(one.name, one.generation, "lost"))
-                self._spread_changes()
+                self._distribute()
             elif one.generation in started_ms and shared.now_ms - started_ms[one.generation] < START_AGAIN_MS:
                 self._started_ms[one.generation] = started_ms[one.generation]
             elif load := load or self._sessions_by_home():
@@ -193,7 +193,9 @@ class ConditionKeeper:
         """Return the number of durable sessions at each connection point that accepts new ones."""
         shared = self._shared
         records = ((peer, shared.records[peer]) for peer in self._connection_points())
-        able = [peer for peer, record in records if record.lets_in and record.join is not None and not record.moving]
+        able = [
+            peer for peer, record in records if record.accepts_clients and record.join is not None and not record.moving
+        ]
         return {peer: shared.sessions.homes(peer.slot) for peer in able}
 
     def _connection_points(self) -> list[Peer]:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from cluster.conditions.chains import check_sources
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
-from cluster.coordinator.memory import CoordinatorMemory
+from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState
@@ -18,11 +18,11 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 class DefinitionList:
     """Edits the persisted condition list, and increments its version with each change."""
 
-    def __init__(self, memory: CoordinatorMemory, config: Config) -> None:
-        self._memory = memory
+    def __init__(self, stored: StoredState, config: Config) -> None:
+        self._stored = stored
         self._config = config
         self._users = 0, UsersDocument()
-        self.by_name = memory.conditions
+        self.by_name = stored.conditions
 
     def define(self, wanted: Definition, *, replaces: bool) -> None:
         """Add a condition. An identical existing condition keeps its state. Raises RefusedError."""
@@ -38,7 +38,7 @@ class DefinitionList:
                 self._begin(former if former.kind == "configured" else wanted)
             return
         if former is None:
-            self._check_room(permission)
+            self._check_limit(permission)
         else:
             _check_not_configured(former)
             if not replaces:
@@ -56,9 +56,9 @@ class DefinitionList:
         if former is None:
             return []
         _check_not_configured(former)
-        takers = sorted(one.name for one in self.by_name.values() if asked.name in one.of)
-        if takers:
-            reason = f"the results of {asked.name!r} are taken by {', '.join(map(repr, takers))}; remove that first"
+        dependents = sorted(one.name for one in self.by_name.values() if asked.name in one.of)
+        if dependents:
+            reason = f"the results of {asked.name!r} are taken by {', '.join(map(repr, dependents))}; remove that first"
             raise RefusedError(reason, code="in_use")
         self.discard(asked.name)
         return [former]
@@ -75,7 +75,7 @@ class DefinitionList:
             raise RefusedError("permission: this user may not be here any more", code=NotPermittedError.code)
         return permission
 
-    def _check_room(self, permission: Permission) -> None:
+    def _check_limit(self, permission: Permission) -> None:
         most = self._config.folding.conditions
         if len(self.by_name) >= most:
             reason = f"the cluster has {most} conditions and shared rules, as many as folding.conditions allows"
@@ -124,22 +124,22 @@ class DefinitionList:
     def discard(self, name: str) -> None:
         """Remove a condition without checking permissions or dependents."""
         del self.by_name[name]
-        self._memory.conditions_version += 1
+        self._stored.conditions_version += 1
 
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
         """Store a definition as a new generation, which discards the previous generation's state and results."""
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
-        generation = self._memory.conditions_version + 1
+        generation = self._stored.conditions_version + 1
         self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason))
 
     def _put(self, definition: Definition) -> None:
         self.by_name[definition.name] = definition
-        self._memory.conditions_version += 1
+        self._stored.conditions_version += 1
 
     def _document(self) -> UsersDocument | None:
         """Return the decoded user list, or None if authentication is off."""
-        users = self._memory.users
+        users = self._stored.users
         if users is None or not users.document:
             return None
         if self._users[0] != users.version:

@@ -34,12 +34,12 @@ class Leavers:
         to_ask = [slot for slot in slots if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
         if not to_ask:
             return
-        shared.memory.asked += 1
-        shared.remember()
+        shared.stored.asked += 1
+        shared.persist()
         self._deadline_ms = shared.now_ms + shared.settings.move_clients_ms
         for slot in to_ask:
-            shared.records[Peer(CONNECTION_POINT, slot)].asked = shared.memory.asked
-            shared.out.append(Send(Peer(CONNECTION_POINT, slot), MoveClients(addresses, shared.memory.asked)))
+            shared.records[Peer(CONNECTION_POINT, slot)].asked = shared.stored.asked
+            shared.out.append(Send(Peer(CONNECTION_POINT, slot), MoveClients(addresses, shared.stored.asked)))
 
     def take_moved(self, slots: Sequence[int]) -> bool:
         """Return whether any client has migrated from these connection points since the last call.
@@ -73,7 +73,7 @@ class Leavers:
     def left(self, peer: Peer) -> None:
         """Record that a leaving slice has delivered all its messages, and stop its process when possible."""
         self._shared.records[peer].left = True
-        self.see_off()
+        self.stop_departed()
 
     def stay(self, wanted: Collection[Peer]) -> None:
         """Cancel the client migration of connection points that the current target keeps after all."""
@@ -82,7 +82,7 @@ class Leavers:
             if record is not None and record.moving:
                 record.asked = 0
                 record.moved = record.emptied = False
-                self._roster.let_in([peer.slot])
+                self._roster.open_to_clients([peer.slot])
 
     def disconnect_late(self) -> None:
         """Disconnect the clients that missed the migration deadline."""
@@ -94,23 +94,23 @@ class Leavers:
             if record.moving and not record.emptied:
                 shared.out.append(Send(peer, Drain()))
 
-    def see_off(self) -> None:
+    def stop_departed(self) -> None:
         """Stop the slices that have left, unless a running view change or recovery may still need them."""
         shared = self._shared
         if shared.transition is not None or shared.recovery is not None:
             return
-        gone = [member for member in shared.memory.leaving if shared.records[member.peer].left]
+        gone = [member for member in shared.stored.leaving if shared.records[member.peer].left]
         if gone:
-            shared.memory.leaving = [member for member in shared.memory.leaving if member not in gone]
-            shared.remember()
+            shared.stored.leaving = [member for member in shared.stored.leaving if member not in gone]
+            shared.persist()
         for member in gone:
             self._roster.dismiss(member.peer)
 
-    def forget_stopped(self) -> None:
+    def remove_stopped(self) -> None:
         """Remove leaving slices that did not rejoin after a coordinator crash."""
         shared = self._shared
-        for member in list(shared.memory.leaving):
+        for member in list(shared.stored.leaving):
             record = shared.records.get(member.peer)
             if record is not None and record.join is None:
-                shared.memory.leaving.remove(member)
+                shared.stored.leaving.remove(member)
                 self._roster.dismiss(member.peer)

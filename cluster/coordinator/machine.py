@@ -29,15 +29,14 @@ import msgspec
 
 from cluster.config import Config
 from cluster.coordinator.arrivals import Arrivals
-from cluster.coordinator.attributes import AttributeQuestions
+from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
-from cluster.coordinator.memory import CoordinatorMemory, Operation
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.operations import Operations
-from cluster.coordinator.questions import Questions
+from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.repairs import Repairs
@@ -47,6 +46,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
+from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
@@ -99,7 +99,7 @@ class Coordinator:
     """Dispatches each event to the responsible component, and returns the resulting instructions.
 
     Args:
-        memory: The state that the previous incarnation persisted.
+        stored: The state that the previous incarnation persisted.
         history: The operations that previous incarnations persisted.
         cold: Whether the whole cluster was stopped, so that no slice is running.
         awaits_users: Whether to refuse clients until an operator request supplies the user list.
@@ -108,19 +108,19 @@ class Coordinator:
     def __init__(
         self,
         config: Config,
-        memory: CoordinatorMemory | None = None,
+        stored: StoredState | None = None,
         history: Sequence[Operation] = (),
         *,
         cold: bool = False,
         awaits_users: bool = False,
     ) -> None:
-        shared = self._shared = SharedState(config, memory or CoordinatorMemory())
+        shared = self._shared = SharedState(config, stored or StoredState())
         if awaits_users:
-            shared.memory.users = None
+            shared.stored.users = None
         roster = self._roster = Roster(shared)
-        questions = self._questions = Questions()
+        queries = self._queries = Queries()
         self._logins = Logins(shared)
-        self._attributes = AttributeQuestions(shared)
+        self._attributes = AttributeQueries(shared)
         operations = self._operations = Operations(shared, history)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
@@ -130,12 +130,12 @@ class Coordinator:
         conditions = self._conditions = ConditionKeeper(shared, config, roster)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)
-        recoveries = self._recoveries = Recoveries(shared, config, roster, questions, leavers, steps, scaling, repairs)
+        recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
-        self._watcher = SliceWatcher(shared, questions, newcomers, leavers, steps, recoveries, arrivals)
+        self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries)
-        self._requests = OperatorRequests(shared, operations, scaling, questions, users, conditions)
+        self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
         """The pid and incarnation of the coordinator and its standby. The shell sets this and the next two fields."""
@@ -184,7 +184,7 @@ class Coordinator:
                 self._watcher.died(peer, reason)
             case Tick(now_ms):
                 self._watcher.tick(now_ms)
-                self._repairs.go_on()
+                self._repairs.advance()
                 self._conditions.tick()
             case _:
                 pass
@@ -210,7 +210,7 @@ class Coordinator:
             case Rebuilt():
                 self._recoveries.answered(peer, message)
             case Explained():
-                self._shared.out += self._questions.answered(peer, message)
+                self._shared.out += self._queries.answered(peer, message)
             case (
                 SessionOpened()
                 | SessionClosed()
@@ -229,14 +229,14 @@ class Coordinator:
                 self._attributes.take(peer, message)
             case Emptied(number):
                 self._leavers.emptied(peer, number)
-                self._steps.go_on()
+                self._steps.advance()
             case ClientsMoved(number):
                 self._leavers.moved(peer, number)
-                self._steps.go_on()
+                self._steps.advance()
             case Left():
                 self._leavers.left(peer)
                 self._steps.left(peer)
-                self._steps.go_on()
+                self._steps.advance()
             case Failed():
                 self._steps.failed(peer, message)
             case _:

@@ -54,13 +54,13 @@ class ClusterMeasures:
             "matcher_copies": 0 if shared.view is None else len(shared.view.serving),
             "transition_running": int(observed.changing),
             "coordinator_sessions": len(shared.sessions),
-            "conditions": len(shared.memory.conditions),
-            "conditions_stopped": sum(one.is_stopped for one in shared.memory.conditions.values()),
+            "conditions": len(shared.stored.conditions),
+            "conditions_stopped": sum(one.is_stopped for one in shared.stored.conditions.values()),
             "users_failed": int(bool(shared.users_failed)),
         }
         for layer in DATA_LAYERS:
             found[f"slices_{layer}"] = observed.sizes[layer]
-            found[f"slices_wanted_{layer}"] = len(shared.memory.wanted.get(layer, ()))
+            found[f"slices_wanted_{layer}"] = len(shared.stored.wanted.get(layer, ()))
             found[f"slices_lost_{layer}"] = len([peer for peer in {*lost, *dead} if peer.layer == layer])
         return found
 

@@ -28,12 +28,12 @@ class Newcomers:
             self._roster.spawn(unknown)
         for peer in newcomers:
             record = shared.records[peer]
-            if record.join is not None and not record.told:
-                record.told = True
+            if record.join is not None and not record.view_sent:
+                record.view_sent = True
                 shared.out.append(Send(peer, shared.in_force.install()))
         return all(shared.records[peer].installed for peer in newcomers)
 
-    def patience(self) -> None:
+    def extend_deadline(self) -> None:
         """Restart the start timeout of the pending slices."""
         if self.deadline_ms is not None:
             self.deadline_ms = self._shared.now_ms + self._shared.settings.start_timeout_ms

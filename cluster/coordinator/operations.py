@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cluster.coordinator.memory import Operation, Step
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.stored_state import Operation, Step
 from cluster.coordinator.target import Target, slots_of, target_of
 from cluster.coordinator.transition import Transition
 
@@ -26,7 +26,7 @@ class Operations:
         if shared.view is not None:
             self.present = next((one for one in self.history if one.state == "running"), None)
             if self.present is None:
-                shared.memory.want(target_of(shared.view))
+                shared.stored.want(target_of(shared.view))
 
     @property
     def running(self) -> bool:
@@ -36,16 +36,16 @@ class Operations:
     def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
         """Start an operation that must move at least `minimum` key groups. A running operation ends as `merged`."""
         shared = self._shared
-        memory = shared.memory
-        memory.operation += 1
-        self.end("merged", f"into operation {memory.operation}")
-        memory.want(wanted)
-        memory.strategy = strategy
-        operation = self.present = Operation(memory.operation, wanted.slots, strategy, minimum, shared.now_ms)
+        stored = shared.stored
+        stored.operation += 1
+        self.end("merged", f"into operation {stored.operation}")
+        stored.want(wanted)
+        stored.strategy = strategy
+        operation = self.present = Operation(stored.operation, wanted.slots, strategy, minimum, shared.now_ms)
         operation.former = slots_of(shared.in_force)
         operation.copies, operation.former_copies = len(wanted.grid), len(shared.in_force.serving)
         self.history = [*self.history, operation][-HISTORY:]
-        shared.remember(operation)
+        shared.persist(operation)
         return operation
 
     def end(self, state: str, reason: str | None = None) -> None:
@@ -57,9 +57,9 @@ class Operations:
         operation.reason = reason
         operation.duration_ms = self._shared.now_ms - operation.started_ms
         self._shared.ledger.operation(state)
-        self._shared.remember(operation)
+        self._shared.persist(operation)
 
-    def steps_for(self) -> None:
+    def attach_transition(self) -> None:
         """Attribute the current view change to the current operation."""
         self._of_step = self.present
 
@@ -87,7 +87,7 @@ class Operations:
                 operation.groups_moved += transition.groups
                 operation.entries += transition.entries
                 operation.bytes += transition.bytes
-        self._shared.remember(operation)
+        self._shared.persist(operation)
         return True
 
     def find(self, number: int) -> Operation | None:

@@ -27,7 +27,7 @@ class SliceRecord:
     """When the last message arrived; initially, when the process was requested."""
     join: Join | None = None
     connected: bool = True
-    told: bool = False
+    view_sent: bool = False
     installed: bool = False
     asked: int = 0
     """The number of the active MoveClients request, or 0 if the slice's clients need not migrate."""
@@ -39,7 +39,7 @@ class SliceRecord:
     """Whether the slice has delivered all its messages and can be stopped."""
     dead: bool = False
     """Whether the slice died while the coordinator was resuming, and still needs a replacement."""
-    lets_in: bool = False
+    accepts_clients: bool = False
     users_sent: int = 0
     users_version: int = 0
     """The user list version that the slice has applied; `users_sent` is the latest version sent to it."""

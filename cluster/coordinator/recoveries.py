@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from cluster.config import Config
 from cluster.coordinator.leavers import Leavers
-from cluster.coordinator.questions import Questions
+from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recovery import Recovery, RecoveryPhase
 from cluster.coordinator.repairs import Repairs
@@ -37,7 +37,7 @@ class Recoveries:
         shared: SharedState,
         config: Config,
         roster: Roster,
-        questions: Questions,
+        queries: Queries,
         leavers: Leavers,
         steps: Steps,
         scaling: ScaleRequests,
@@ -46,7 +46,7 @@ class Recoveries:
         self._shared = shared
         self._writes = config.output.path is not None
         self._roster = roster
-        self._questions = questions
+        self._queries = queries
         self._leavers = leavers
         self._steps = steps
         self._scaling = scaling
@@ -55,27 +55,27 @@ class Recoveries:
         self.recovered = 0
         self._configured = sizes_of(config)
 
-    def buried(self) -> dict[Peer, int]:
+    def dead_incarnations(self) -> dict[Peer, int]:
         """Return the last dead incarnation of each slice in the persisted recovery."""
-        return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.memory.replaced}
+        return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
         """Kill these slices' processes and start replacements. A running recovery restarts and includes them."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None:
-            recovery = shared.recovery = Recovery(shared.now_ms, self.buried(), self._writes)
-        self._steps.cut_off(reason)
+            recovery = shared.recovery = Recovery(shared.now_ms, self.dead_incarnations(), self._writes)
+        self._steps.interrupt(reason)
         for peer in [peer for peer in sorted(shared.records) if not shared.in_view(peer)]:
             self._roster.dismiss(peer)
         recovery.died({peer: shared.records[peer].incarnation for peer in dead})
         self._fail_over(dead, recovery)
         # Persist first, so that a restarted coordinator does not treat these processes as alive.
-        shared.memory.replaced = [(*peer, incarnation) for peer, incarnation in sorted(recovery.replaced.items())]
-        shared.remember()
+        shared.stored.replaced = [(*peer, incarnation) for peer, incarnation in sorted(recovery.replaced.items())]
+        shared.persist()
         for peer in dead:
-            self._bury(peer)
-        shared.memory.leaving = [member for member in shared.memory.leaving if member.peer not in dead]
+            self._kill(peer)
+        shared.stored.leaving = [member for member in shared.stored.leaving if member.peer not in dead]
         again = [peer for peer in dead if shared.in_force.member(peer) is not None]
         for peer in set(dead) - set(again):
             del shared.records[peer]
@@ -96,22 +96,22 @@ class Recoveries:
             return
         dropped = [member for member in view.members if member.layer == MATCHER and member.slot in slots]
         shared.view = View(view.epoch, tuple(member for member in view.members if member not in dropped), owners)
-        shared.memory.view = shared.view.install()
-        shared.memory.leaving = [*shared.memory.leaving, *dropped]
-        shared.memory.repair = shared.memory.repair or shared.memory.target.shape
+        shared.stored.view = shared.view.install()
+        shared.stored.leaving = [*shared.stored.leaving, *dropped]
+        shared.stored.repair = shared.stored.repair or shared.stored.target.shape
 
-    def _bury(self, peer: Peer) -> None:
+    def _kill(self, peer: Peer) -> None:
         """Kill the slice's process, and make the other slices close their lanes to it."""
         shared = self._shared
         record = shared.records[peer]
-        shared.out += self._questions.lost(peer)
+        shared.out += self._queries.lost(peer)
         if record.join is not None:
             member = record.member(peer)
         else:
-            member = next(one for one in (*shared.in_force.members, *shared.memory.leaving) if one.peer == peer)
+            member = next(one for one in (*shared.in_force.members, *shared.stored.leaving) if one.peer == peer)
         if peer.layer == CONNECTION_POINT:
-            shared.sessions.forget(peer.slot)
-        self._roster.let_go(member)
+            shared.sessions.close_all(peer.slot)
+        self._roster.disconnect(member)
         if record.join is None:
             shared.out.append(Stop(peer, record.incarnation))
         else:
@@ -127,12 +127,12 @@ class Recoveries:
         if recovery.phase is not RecoveryPhase.STARTING or any(shared.records[peer].join is None for peer in peers):
             return
         members = tuple(shared.records[peer].member(peer) for peer in peers)
-        view = shared.view = View(Epoch(shared.memory.epoch + 1), members, before.owners)
-        shared.memory.epoch = view.epoch
-        shared.memory.view = view.install()
-        shared.remember()
+        view = shared.view = View(Epoch(shared.stored.epoch + 1), members, before.owners)
+        shared.stored.epoch = view.epoch
+        shared.stored.view = view.install()
+        shared.persist()
         recovery.now_ms = shared.now_ms
-        leavers = [member.peer for member in shared.memory.leaving if shared.records[member.peer].join is not None]
+        leavers = [member.peer for member in shared.stored.leaving if shared.records[member.peer].join is not None]
         shared.out += recovery.connect(view, [*peers, *leavers])
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> None:
@@ -162,19 +162,19 @@ class Recoveries:
             "phases_ms": recovery.times.spent_ms,
         }
         self.recoveries = [*self.recoveries, shown][-RECOVERIES_SHOWN:]
-        shared.memory.replaced = []
-        shared.remember()
+        shared.stored.replaced = []
+        shared.persist()
         connection_points = recovery.view.connection_points
         shared.out += [Send(Peer(CONNECTION_POINT, slot), Resume(recovery.view.epoch)) for slot in connection_points]
-        self._roster.let_in(
+        self._roster.open_to_clients(
             [slot for slot in connection_points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
         )
-        self._leavers.forget_stopped()
-        self._leavers.see_off()
-        if self._configured != {COPIES: 1} | shared.memory.configured:  # older data directories omit the copies
+        self._leavers.remove_stopped()
+        self._leavers.stop_departed()
+        if self._configured != {COPIES: 1} | shared.stored.configured:  # older data directories omit the copies
             self._scaling.scale_as_configured(self._configured)
-        self._steps.go_on()
-        self._repairs.go_on()
+        self._steps.advance()
+        self._repairs.advance()
 
     def watch(self) -> None:
         """Stop replacements whose start has timed out, and retry the starts whose backoff has elapsed."""

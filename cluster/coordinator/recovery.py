@@ -21,7 +21,7 @@ from cluster.coordinator.phases import PhaseTimes
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Installed, Instruction, Peer, Rebuild, Rebuilt, Recover, Send
 from cluster.view import View
 
-RETRY_MS, RETRY_MS_MOST = 500, 30_000
+RETRY_MS, RETRY_MS_MAX = 500, 30_000
 """The initial and maximum backoff before a failed start is retried."""
 
 
@@ -69,7 +69,7 @@ class Recovery:
         """Schedule a retry for a slice that failed to start, unless one is already scheduled."""
         if peer in self.retries:
             return
-        wait = min(self._waits.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MOST)
+        wait = min(self._waits.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MAX)
         self._waits[peer] = wait
         self.retries[peer] = self.now_ms + wait
         self.troubles[peer] = f"{reason}; next try in {wait} ms"
@@ -81,14 +81,14 @@ class Recovery:
             del self.retries[peer]
         return due
 
-    def connect(self, view: View, told: Iterable[Peer]) -> list[Instruction]:
+    def connect(self, view: View, recipients: Iterable[Peer]) -> list[Instruction]:
         """Enter CONNECTING, and send Recover to the given slices. The view must already be persisted."""
         self.view = view
-        told = list(told)
+        recipients = list(recipients)
         self.troubles.clear()
-        self._enter(RecoveryPhase.CONNECTING, told)
+        self._enter(RecoveryPhase.CONNECTING, recipients)
         message = Recover(view.epoch, list(view.members), view.owners, self.names())
-        return [Send(peer, message) for peer in sorted(told)]
+        return [Send(peer, message) for peer in sorted(recipients)]
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> bool:
         """Record a slice's reply, and return whether it completes the phase."""

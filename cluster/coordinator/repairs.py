@@ -10,14 +10,14 @@ import contextlib
 
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
-from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MOST
+from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MAX
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import COPIES, TargetError
 
 
 class Repairs:
-    """Starts scaling operations until the matcher grid has the shape in `CoordinatorMemory.repair`."""
+    """Starts scaling operations until the matcher grid has the shape in `StoredState.repair`."""
 
     def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -26,22 +26,22 @@ class Repairs:
         self._pause_ms = RETRY_MS
         self._next_try_ms = 0
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Start a repair if one is due and nothing else is changing the view."""
         shared = self._shared
-        if shared.memory.repair is None or shared.state is not State.SERVING:
+        if shared.stored.repair is None or shared.state is not State.SERVING:
             return
         if self._operations.running or shared.transition is not None or shared.recovery is not None:
             return
-        partitions, copies = shared.memory.repair
+        partitions, copies = shared.stored.repair
         view = shared.in_force
         if [len(matchers) for matchers in view.serving_matchers] == [partitions] * copies:
-            shared.memory.repair = None
-            shared.remember()
+            shared.stored.repair = None
+            shared.persist()
             self._pause_ms, self._next_try_ms = RETRY_MS, 0
         elif shared.now_ms >= self._next_try_ms:
             self._next_try_ms = shared.now_ms + self._pause_ms
-            self._pause_ms = min(2 * self._pause_ms, RETRY_MS_MOST)
+            self._pause_ms = min(2 * self._pause_ms, RETRY_MS_MAX)
             # `scale` refuses while a slice is unreachable. The status shows that, and the repair is retried.
             with contextlib.suppress(TargetError):
                 self._scaling.scale({"matchers": partitions, COPIES: copies})

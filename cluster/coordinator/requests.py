@@ -9,7 +9,7 @@ import msgspec
 
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.operations import Operations
-from cluster.coordinator.questions import Questions
+from cluster.coordinator.queries import Queries
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
@@ -20,7 +20,7 @@ from cluster.metrics.aggregates import rate
 from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
 
-BUSIEST_MOST = 50
+BUSIEST_MAX = 50
 
 Autoscaler = Callable[[dict[str, Any]], dict[str, Any]]
 """The handler for operator requests to the autoscaler. Raises KittiwakeError."""
@@ -34,14 +34,14 @@ class OperatorRequests:
         shared: SharedState,
         operations: Operations,
         scaling: ScaleRequests,
-        questions: Questions,
+        queries: Queries,
         users: UserDistribution,
         conditions: ConditionKeeper,
     ) -> None:
         self._shared = shared
         self._operations = operations
         self._scaling = scaling
-        self._questions = questions
+        self._queries = queries
         self._users = users
         self._conditions = conditions
 
@@ -81,19 +81,19 @@ class OperatorRequests:
         points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
         try:
             if request.command == "usage":
-                asked = self._questions.ask_for_usage(operator, points, shared.now_ms)
+                asked = self._queries.ask_for_usage(operator, points, shared.now_ms)
             elif request.command == "clients":
-                asked = self._questions.ask_for_clients(operator, arguments, points, shared.now_ms)
+                asked = self._queries.ask_for_clients(operator, arguments, points, shared.now_ms)
             else:
-                asked = self._questions.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
+                asked = self._queries.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
         except (TargetError, msgspec.DecodeError) as error:
             asked = [Send(operator, Answer(b"", str(error)))]
         shared.out += asked
 
     def _busiest(self, arguments: dict[str, Any]) -> dict[str, Any]:
         top = arguments.get("top", 20)
-        if not isinstance(top, int) or not 1 <= top <= BUSIEST_MOST:
-            raise TargetError(f"top is {top!r}; expected 1 to {BUSIEST_MOST}")
+        if not isinstance(top, int) or not 1 <= top <= BUSIEST_MAX:
+            raise TargetError(f"top is {top!r}; expected 1 to {BUSIEST_MAX}")
         reported: dict[int, tuple[list[tuple[int, int]], float]] = {}
         hits_per_s = 0.0
         missing = []

@@ -31,14 +31,14 @@ class Roster:
         """Start processes for these slices. Incarnation numbers are persisted first, so that none is reused."""
         shared = self._shared
         for peer in peers:
-            shared.memory.incarnation += 1
-            shared.records[peer] = SliceRecord(shared.memory.incarnation, shared.now_ms)
-        shared.remember()
+            shared.stored.incarnation += 1
+            shared.records[peer] = SliceRecord(shared.stored.incarnation, shared.now_ms)
+        shared.persist()
         for peer in peers:
-            address = shared.memory.client_addresses.get(peer.slot, "") if peer.layer == CONNECTION_POINT else ""
+            address = shared.stored.client_addresses.get(peer.slot, "") if peer.layer == CONNECTION_POINT else ""
             shared.out.append(Spawn(peer, shared.records[peer].incarnation, address))
 
-    def let_go(self, member: Member) -> None:
+    def disconnect(self, member: Member) -> None:
         """Make all other slices close their lanes to this incarnation."""
         for other, record in sorted(self._shared.records.items()):
             if other != member.peer and record.join is not None:
@@ -51,34 +51,34 @@ class Roster:
         if peer.layer == CONNECTION_POINT:
             self._shared.sessions.gone(peer.slot)
         if record.join is not None:
-            self.let_go(record.member(peer))
+            self.disconnect(record.member(peer))
         self._shared.out.append(Stop(peer, record.incarnation))
 
-    def let_in(self, connection_points: Sequence[int]) -> None:
+    def open_to_clients(self, connection_points: Sequence[int]) -> None:
         """Open these connection points to clients, provided that the user list is known."""
         epoch = self._shared.in_force.epoch
-        if self._shared.memory.users is None:
+        if self._shared.stored.users is None:
             return  # `UserDistribution` calls this again when the list arrives
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
-            self._shared.records[peer].lets_in = True
+            self._shared.records[peer].accepts_clients = True
             self.send_definitions(peer)
             self.send_users(peer)
             self._shared.out.append(Send(peer, Serve(epoch)))
 
     def send_users(self, peer: Peer) -> None:
         """Send the user list to a connection point, unless this version was already sent."""
-        users, record = self._shared.memory.users, self._shared.records[peer]
+        users, record = self._shared.stored.users, self._shared.records[peer]
         if users is not None and record.users_sent != users.version:
             record.users_sent = users.version
             self._shared.out.append(Send(peer, users))
 
     def send_definitions(self, peer: Peer) -> None:
         """Send the condition list to a connection point, unless this version was already sent."""
-        memory, record = self._shared.memory, self._shared.records[peer]
-        if record.conditions_sent != memory.conditions_version and memory.users is not None:
-            record.conditions_sent = memory.conditions_version
-            self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(memory.conditions.values()))))
+        stored, record = self._shared.stored, self._shared.records[peer]
+        if record.conditions_sent != stored.conditions_version and stored.users is not None:
+            record.conditions_sent = stored.conditions_version
+            self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(stored.conditions.values()))))
 
     def processes(self) -> list[tuple[Peer, int]]:
         """Return each started slice with its incarnation, in data-flow order."""

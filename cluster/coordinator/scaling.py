@@ -50,11 +50,11 @@ class ScaleRequests:
             raise TargetError(f"lost: {', '.join(lost)}; the cluster can change its size when they are back")
         owners = shared.in_force.owners
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
-        if shared.memory.repair is not None and _names_matchers(arguments):
-            shared.memory.repair = wanted.shape
+        if shared.stored.repair is not None and _names_matchers(arguments):
+            shared.stored.repair = wanted.shape
         operation = self._operations.begin(wanted, strategy, minimum)
         self._waves.begin()
-        self._steps.go_on()
+        self._steps.advance()
         return {"operation": operation.number, "wanted": wanted.slots}
 
     def scale_as_configured(self, sizes: dict[str, int]) -> None:
@@ -62,13 +62,13 @@ class ScaleRequests:
 
         On failure the cluster keeps its size, and the history records an aborted operation with the reason.
         """
-        memory = self._shared.memory
-        memory.configured = sizes
+        stored = self._shared.stored
+        stored.configured = sizes
         try:
             self.scale(dict(sizes))
         except TargetError as error:
             asked = ", ".join(f"{name}={count}" for name, count in sizes.items())
-            self._operations.begin(memory.target, memory.strategy, 0)
+            self._operations.begin(stored.target, stored.strategy, 0)
             self._operations.end("aborted", f"the configuration asks for {asked}: {error}")
 
     def plan(self, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -95,19 +95,19 @@ class ScaleRequests:
 
     def abort(self) -> dict[str, Any]:
         """Abort the running operation, or cancel a repair that is waiting to be retried."""
-        memory = self._shared.memory
-        if memory.repair is not None and not self._operations.running:
-            self._operations.begin(memory.target, memory.strategy, 0)  # records the cancellation in the history
+        stored = self._shared.stored
+        if stored.repair is not None and not self._operations.running:
+            self._operations.begin(stored.target, stored.strategy, 0)  # records the cancellation in the history
         operation = self._operations.present
         if operation is None or not self._operations.running:
             raise TargetError("there is nothing to abort: no operation is running")
-        memory.repair = None
+        stored.repair = None
         transition = self._shared.transition
         if transition is not None and transition.decided:
             # A committed view change must complete, but no further one starts.
-            self._steps.want_what_is("by the operator")
+            self._steps.keep_current_slots("by the operator")
         else:
-            self._steps.give_up("by the operator")
+            self._steps.abort("by the operator")
         return {"operation": operation.number, "state": "aborted"}
 
     def _target(self, arguments: dict[str, Any]) -> tuple[Target, str]:
@@ -126,10 +126,10 @@ class ScaleRequests:
         replaced = arguments.get("replace") or []
         if not counts and not replaced:
             raise TargetError("the request names no layer; expected for example matchers=3")
-        present = shared.memory.target
-        if shared.memory.repair is not None:
+        present = shared.stored.target
+        if shared.stored.repair is not None:
             if _names_matchers(counts):
-                counts = dict(zip(("matchers", COPIES), shared.memory.repair, strict=True)) | counts
+                counts = dict(zip(("matchers", COPIES), shared.stored.repair, strict=True)) | counts
             elif not self._operations.running:
                 # A repair that keeps failing must not block the scaling of other layers.
                 present = _serving_only(present, shared.in_force)

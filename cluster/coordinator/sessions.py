@@ -39,7 +39,7 @@ class SessionRegistry:
     def __init__(self) -> None:
         self._open: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
-        self._told: set[int] = set()  # slots that have listed their durable sessions
+        self._listed: set[int] = set()  # slots that have listed their durable sessions
 
     def __len__(self) -> int:
         return len(self._open)
@@ -52,7 +52,7 @@ class SessionRegistry:
         """Return the client id of each logged-in client, by client number."""
         return {client: client_id for client_id, clients in self._open.items() for client in clients}
 
-    def forget(self, slot: int) -> None:
+    def close_all(self, slot: int) -> None:
         """Close the sessions of a dead connection point. Its slot remains the home of its durable sessions."""
         for client_id, sessions in list(self._open.items()):
             for client in [client for client in sessions if slot_of(client) == slot]:
@@ -60,10 +60,10 @@ class SessionRegistry:
 
     def gone(self, slot: int) -> None:
         """Remove a connection point that will not be replaced, together with its durable sessions."""
-        self.forget(slot)
+        self.close_all(slot)
         for client_id in [name for name, homes in self._homes.items() if slot in homes]:
             self._not_at(client_id, slot)
-        self._told.discard(slot)
+        self._listed.discard(slot)
 
     def homes(self, slot: int) -> int:
         """Return the number of durable sessions whose home is this connection point."""
@@ -74,18 +74,18 @@ class SessionRegistry:
         """The number of known durable sessions."""
         return len(self._homes)
 
-    def home(self, slot: int, question: FindHome, slots: Iterable[int]) -> int:
+    def home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
         """Return the home slot of a client's durable session, assigning the requesting `slot` if there is none.
 
         Returns -1 if the home is unknown because one of `slots` has not listed its sessions yet.
         """
         if not self.knows_all(slots):
-            return self._homes.get(question.client_id, [-1])[-1]
-        return self._homes.setdefault(question.client_id, [slot])[-1]
+            return self._homes.get(query.client_id, [-1])[-1]
+        return self._homes.setdefault(query.client_id, [slot])[-1]
 
     def knows_all(self, slots: Iterable[int]) -> bool:
         """Return whether all these connection points have listed their durable sessions."""
-        return self._told.issuperset(slots)
+        return self._listed.issuperset(slots)
 
     def kept_at(self, client_id: str) -> list[int]:
         """Return the slots that store the client's durable session: none, one, or two during a handover."""
@@ -107,7 +107,7 @@ class SessionRegistry:
                     self._not_at(client_id, slot)
                 for client_id in client_ids:
                     self._is_home(client_id, slot)
-                self._told.add(slot)
+                self._listed.add(slot)
             case DurableMoved(client_id):
                 self._is_home(client_id, slot)
             case DurableEnded(client_id):
@@ -123,13 +123,13 @@ class SessionRegistry:
                 sessions = self._open.setdefault(client_id, {})
                 sessions.pop(client, None)
                 # Notify all older sessions: one may have ignored an earlier notice during a client migration.
-                told: list[Instruction] = [
+                notices: list[Instruction] = [
                     Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
                     for older, older_instance in sessions.items()
                     if slot_of(older) != slot_of(client)
                 ]
                 sessions[client] = instance
-                return told
+                return notices
             case SessionClosed(client_id, client):
                 self._closed(client_id, client)
         return []

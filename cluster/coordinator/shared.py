@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cluster.config import Config
-from cluster.coordinator.memory import CoordinatorMemory, Operation, encode_memory, encode_operation
 from cluster.coordinator.records import SliceRecord, State
 from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.sessions import SessionRegistry
+from cluster.coordinator.stored_state import Operation, StoredState, encode_operation, encode_state
 from cluster.coordinator.transition import Transition
 from cluster.messages import Instruction, Peer, Persist
 from cluster.metrics.observed import Ledger
@@ -16,11 +16,11 @@ from cluster.view import View, view_of
 class SharedState:
     """The current view, the slices, and any view change or recovery in progress (never both)."""
 
-    def __init__(self, config: Config, memory: CoordinatorMemory) -> None:
+    def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions
         self.lost_ms = config.timing.role_lost_ms
-        self.memory = memory
-        self.view = None if memory.view is None else view_of(memory.view)
+        self.stored = stored
+        self.view = None if stored.view is None else view_of(stored.view)
         self.state = State.GATHERING if self.view is None else State.RESUMING
         self.records: dict[Peer, SliceRecord] = {}
         self.sessions = SessionRegistry()
@@ -47,7 +47,7 @@ class SharedState:
     @property
     def leaving(self) -> set[Peer]:
         """The slices of earlier views whose processes have not stopped yet."""
-        return {member.peer for member in self.memory.leaving}
+        return {member.peer for member in self.stored.leaving}
 
     def lost(self, record: SliceRecord) -> bool:
         """Return whether a slice has joined but is currently unreachable."""
@@ -57,7 +57,7 @@ class SharedState:
         """Return whether a slice has been silent for long enough to be considered dead."""
         return self.now_ms - record.heard_ms > self.lost_ms
 
-    def remember(self, operation: Operation | None = None) -> None:
+    def persist(self, operation: Operation | None = None) -> None:
         """Persist the state, and optionally an operation, before any later instruction is executed."""
         entry = None if operation is None else (operation.number, encode_operation(operation))
         if self.out and isinstance(self.out[-1], Persist):
@@ -66,4 +66,4 @@ class SharedState:
             if earlier is None or entry is None or earlier[0] == entry[0]:
                 self.out.pop()
                 entry = entry or earlier
-        self.out.append(Persist(encode_memory(self.memory), entry))
+        self.out.append(Persist(encode_state(self.stored), entry))

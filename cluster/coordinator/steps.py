@@ -39,14 +39,14 @@ class Steps:
         self._waves = waves
         self._due = False
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Start the next step towards the target, unless a step is running or a prerequisite is missing."""
         shared = self._shared
         if shared.state is not State.SERVING or shared.view is None:
             return
         if shared.transition is not None or shared.recovery is not None:
             return
-        wanted = {Peer(layer, slot) for layer, some in shared.memory.wanted.items() for slot in some}
+        wanted = {Peer(layer, slot) for layer, some in shared.stored.wanted.items() for slot in some}
         present = {member.peer for member in shared.view.members}
         self._newcomers.dismiss_unwanted(wanted, present)
         self._leavers.stay(wanted)
@@ -56,7 +56,7 @@ class Steps:
         if not self._newcomers.ready(newcomers):
             return
         leavers = sorted(present - wanted)
-        owners = arrange(shared.view.owners, shared.memory.target.grid)
+        owners = arrange(shared.view.owners, shared.stored.target.grid)
         if not newcomers and not leavers and owners == shared.view.owners:
             self._operations.end("done")
             return
@@ -71,12 +71,12 @@ class Steps:
         full = self._leavers.full(leavers)
         view = next_view(
             before,
-            shared.memory.epoch + 1,
-            shared.memory.target,
+            shared.stored.epoch + 1,
+            shared.stored.target,
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             full,
-            self._waves.groups(shared.memory.strategy, owners),
+            self._waves.groups(shared.stored.strategy, owners),
         )
         if view is not None:
             return view
@@ -84,39 +84,39 @@ class Steps:
         if not self._leavers.take_moved(full):
             return None
         # Changing only the epoch flushes the notifications that are in flight to migrated clients.
-        return View(Epoch(shared.memory.epoch + 1), before.members, before.owners)
+        return View(Epoch(shared.stored.epoch + 1), before.members, before.owners)
 
     def _begin(self, view: View) -> None:
         shared = self._shared
         before = shared.in_force
         self._newcomers.deadline_ms = None
-        shared.memory.epoch = view.epoch
-        shared.remember()
+        shared.stored.epoch = view.epoch
+        shared.persist()
         peers = tuple(sorted({member.peer for member in (*before.members, *view.members)}))
-        self._operations.steps_for()
-        shared.transition = Transition(before, view, peers, shared.memory.strategy == "stop_swap", shared.now_ms)
+        self._operations.attach_transition()
+        shared.transition = Transition(before, view, peers, shared.stored.strategy == "stop_swap", shared.now_ms)
         shared.out += shared.transition.start()
 
-    def take_up(self, peers: tuple[Peer, ...], reason: str) -> None:
+    def resume(self, peers: tuple[Peer, ...], reason: str) -> None:
         """Finish the view change that a coordinator crash interrupted: complete it if committed, else abort it."""
         shared = self._shared
         before = after = shared.in_force
         undecided = self.undecided
         if undecided:
             self.abandon(reason)
-            after = View(Epoch(shared.memory.epoch), before.members, before.owners)
+            after = View(Epoch(shared.stored.epoch), before.members, before.owners)
         shared.transition = Transition(before, after, peers, False, shared.now_ms)
         shared.out += shared.transition.abort(reason, ()) if undecided else shared.transition.commit()
 
     @property
     def undecided(self) -> bool:
         """Whether the coordinator crashed during a view change that it had not committed."""
-        return self._shared.memory.epoch > self._shared.in_force.epoch
+        return self._shared.stored.epoch > self._shared.in_force.epoch
 
     def abandon(self, reason: str) -> None:
         """Abort the operation whose view change was uncommitted when the coordinator crashed."""
-        self._operations.steps_for()
-        self.want_what_is(reason)
+        self._operations.attach_transition()
+        self.keep_current_slots(reason)
 
     def answered(self, peer: Peer, message: Any) -> None:
         """Record a slice's reply to the view change, if one is running, and advance the phase after the last reply."""
@@ -153,14 +153,16 @@ class Steps:
         shared = self._shared
         members = {member.peer for member in transition.after.members}
         leavers = [member for member in transition.before.members if member.peer not in members]
-        shared.memory.view = transition.after.install()
-        shared.memory.leaving = [*shared.memory.leaving, *leavers]
-        self._operations.steps_for()  # a later operation may have taken over this view change
+        shared.stored.view = transition.after.install()
+        shared.stored.leaving = [*shared.stored.leaving, *leavers]
+        self._operations.attach_transition()  # a later operation may have taken over this view change
         if not self._operations.account(transition, committed=True):
-            shared.remember()
+            shared.persist()
         shared.out += transition.commit()
         former, shared.view = shared.in_force, transition.after
-        self._roster.let_in([slot for slot in shared.view.connection_points if slot not in former.connection_points])
+        self._roster.open_to_clients(
+            [slot for slot in shared.view.connection_points if slot not in former.connection_points]
+        )
 
     def _over(self, transition: Transition) -> None:
         """End the view change, and start the next one: immediately, or on the next Tick to let the queues drain."""
@@ -168,15 +170,15 @@ class Steps:
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
         self._enter(transition, committed=committed)
-        self._leavers.forget_stopped()
-        self._leavers.see_off()
+        self._leavers.remove_stopped()
+        self._leavers.stop_departed()
         self._waves.over(transition)
         if not committed:
-            self.go_on()  # a new target may have been set in the meantime
+            self.advance()  # a new target may have been set in the meantime
             return
-        self._due = self._waves.pause and shared.memory.strategy == "waves" and transition.groups > 0
+        self._due = self._waves.pause and shared.stored.strategy == "waves" and transition.groups > 0
         if not self._due:
-            self.go_on()
+            self.advance()
 
     def _enter(self, transition: Transition, *, committed: bool) -> None:
         """Record the view change in the history and metrics, unless it merely completed one after a crash."""
@@ -191,9 +193,9 @@ class Steps:
         transition = self._shared.transition
         reason = None if transition is None else transition.failed(peer, message)
         if reason is not None:
-            self.give_up(reason)
+            self.abort(reason)
 
-    def give_up(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Abort the operation and any uncommitted view change, and stop the slices that were started for it."""
         shared = self._shared
         self._operations.end("aborted", reason)
@@ -203,11 +205,11 @@ class Steps:
             shared.out += transition.abort(reason, gone)
         self._stay()
         if transition is None:
-            self.go_on()
+            self.advance()
         elif transition.over:
             self._over(transition)
 
-    def want_what_is(self, reason: str) -> None:
+    def keep_current_slots(self, reason: str) -> None:
         """Abort the operation and make the current slots the target. A committed view change still completes."""
         self._operations.end("aborted", reason)
         self._stay()
@@ -216,11 +218,11 @@ class Steps:
         shared = self._shared
         transition = shared.transition
         view = shared.in_force if transition is None or not transition.decided else transition.after
-        shared.memory.want(target_of(view))
+        shared.stored.want(target_of(view))
         self._newcomers.deadline_ms = None
-        shared.remember()
+        shared.persist()
 
-    def cut_off(self, reason: str) -> None:
+    def interrupt(self, reason: str) -> None:
         """End the view change because slices have died and a recovery supersedes it.
 
         An uncommitted view change is aborted together with its operation. Slices not yet in the view are stopped, and
@@ -229,7 +231,7 @@ class Steps:
         self._newcomers.deadline_ms = None
         transition = self._shared.transition
         if transition is not None and not transition.decided and transition.phase is not TransitionPhase.ABORTING:
-            self.give_up(reason)
+            self.abort(reason)
         if self._shared.transition is not None:
             transition, self._shared.transition = self._shared.transition, None
             self._enter(transition, committed=transition.decided)
@@ -242,7 +244,7 @@ class Steps:
             records = shared.records.items()
             newcomers = [peer for peer, record in records if shared.lost(record) and not shared.in_view(peer)]
             if newcomers:
-                self.give_up(f"{', '.join(map(str, sorted(newcomers)))} lost")
+                self.abort(f"{', '.join(map(str, sorted(newcomers)))} lost")
             return
         lost = [peer for peer in transition.peers if peer in shared.records and shared.lost(shared.records[peer])]
         if transition.phase is TransitionPhase.ABORTING:
@@ -251,13 +253,13 @@ class Steps:
         elif not transition.decided:
             limit_ms = shared.settings.prepare_timeout_ms
             if lost:
-                self.give_up(f"{', '.join(map(str, lost))} lost")
+                self.abort(f"{', '.join(map(str, lost))} lost")
             elif transition.now_ms - transition.started_ms > limit_ms:
                 waits = ", ".join(map(str, sorted(transition.waiting)))
-                self.give_up(f"no answer within {limit_ms} ms from {waits}")
+                self.abort(f"no answer within {limit_ms} ms from {waits}")
 
-    def take_due(self) -> None:
+    def start_deferred(self) -> None:
         """Start the view change that was deferred to this Tick, if any."""
         if self._due:
             self._due = False
-            self.go_on()
+            self.advance()

@@ -114,8 +114,8 @@ class Transition:
         """Enter COPYING, after all slices have prepared."""
         workers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
         begin = Begin(self.epoch, self.park)
-        told = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
-        return self._enter(TransitionPhase.COPYING, workers, begin, told)
+        recipients = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
+        return self._enter(TransitionPhase.COPYING, workers, begin, recipients)
 
     def commit(self) -> list[Instruction]:
         """Enter SWITCHING, after the decision has been persisted."""
@@ -171,9 +171,13 @@ class Transition:
         self.phase = TransitionPhase.COMMITTED if self.phase is TransitionPhase.RETIRING else TransitionPhase.ABORTED
 
     def _enter(
-        self, phase: TransitionPhase, waiting: Iterable[Peer], message: Message, told: Iterable[Peer] | None = None
+        self,
+        phase: TransitionPhase,
+        waiting: Iterable[Peer],
+        message: Message,
+        recipients: Iterable[Peer] | None = None,
     ) -> list[Instruction]:
         self.times.end(self.phase, self.now_ms)
         self.phase = phase
         self.waiting = set(waiting)
-        return [Send(peer, message) for peer in (sorted(self.waiting) if told is None else told)]
+        return [Send(peer, message) for peer in (sorted(self.waiting) if recipients is None else recipients)]

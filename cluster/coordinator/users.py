@@ -59,12 +59,13 @@ class UserDistribution:
         point counts as waiting until it is replaced, because its durable sessions still have the old permissions.
         """
         shared = self._shared
-        users = shared.memory.users
+        users = shared.stored.users
         version = None if users is None else users.version
         points = [
             (peer, record)
             for peer, record in sorted(shared.records.items())
-            if peer.layer == CONNECTION_POINT and (record.lets_in or (shared.view is not None and shared.in_view(peer)))
+            if peer.layer == CONNECTION_POINT
+            and (record.accepts_clients or (shared.view is not None and shared.in_view(peer)))
         ]
         waiting = [str(peer) for peer, record in points if record.users_version < (version or 0)]
         return {
@@ -81,20 +82,20 @@ class UserDistribution:
 
     def _install(self, document: bytes) -> None:
         shared = self._shared
-        memory = shared.memory
-        former = memory.users
+        stored = shared.stored
+        former = stored.users
         if former is not None and former.document == document:
             return
         if document:
-            memory.users_version += 1
+            stored.users_version += 1
         elif former is not None:
             raise TargetError("this cluster has users, and is not opened to everybody before it is started anew")
-        memory.users = Users(memory.users_version if document else 0, document)
+        stored.users = Users(stored.users_version if document else 0, document)
         self._conditions.users_changed()
-        shared.remember()
+        shared.persist()
         if former is None:
             if shared.state is State.SERVING and shared.recovery is None:
-                self._roster.let_in(
+                self._roster.open_to_clients(
                     [
                         slot
                         for slot in shared.in_force.connection_points
@@ -103,5 +104,5 @@ class UserDistribution:
                 )
             return
         for peer, record in sorted(shared.records.items()):
-            if record.lets_in and record.join is not None:
+            if record.accepts_clients and record.join is not None:
                 self._roster.send_users(peer)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.newcomers import Newcomers
-from cluster.coordinator.questions import Questions
+from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.shared import SharedState
@@ -25,7 +25,7 @@ class SliceWatcher:
     def __init__(
         self,
         shared: SharedState,
-        questions: Questions,
+        queries: Queries,
         newcomers: Newcomers,
         leavers: Leavers,
         steps: Steps,
@@ -33,7 +33,7 @@ class SliceWatcher:
         arrivals: Arrivals,
     ) -> None:
         self._shared = shared
-        self._questions = questions
+        self._queries = queries
         self._newcomers = newcomers
         self._leavers = leavers
         self._steps = steps
@@ -61,19 +61,19 @@ class SliceWatcher:
             self._arrivals.resume()
         self._watch()
         self._recoveries.watch()
-        shared.out += self._questions.tick(now_ms)
+        shared.out += self._queries.tick(now_ms)
         late = self._newcomers.overdue()
         if late:
             names = ", ".join(map(str, late))
-            self._steps.give_up(f"{names}: not up in {shared.settings.start_timeout_ms} ms")
+            self._steps.abort(f"{names}: not up in {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
-        self._steps.take_due()
+        self._steps.start_deferred()
 
     def lane(self, peer: Peer, *, up: bool) -> None:
         """Record that the lane to a slice is up or down."""
         self._shared.records[peer].connected = up
         if not up:
-            self._shared.out += self._questions.lost(peer)
+            self._shared.out += self._queries.lost(peer)
         self._watch()
 
     def loads(self) -> None:
@@ -82,7 +82,7 @@ class SliceWatcher:
         for record in shared.records.values():
             if record.join is None:
                 record.heard_ms = shared.now_ms
-        self._newcomers.patience()
+        self._newcomers.extend_deadline()
 
     def not_started(self, peer: Peer, reason: str) -> None:
         """Handle a process that failed before joining: retry during a recovery, otherwise abort the operation."""
@@ -90,7 +90,7 @@ class SliceWatcher:
         if shared.recovery is not None and peer in shared.recovery.replaced:
             shared.recovery.failed(peer, reason)
         elif shared.state is State.SERVING:
-            self._steps.give_up(f"{peer} could not be started: {reason}")
+            self._steps.abort(f"{peer} could not be started: {reason}")
 
     def died(self, peer: Peer, reason: str) -> None:
         """Replace a dead slice, or abort the operation if the slice was not yet in the view."""
@@ -102,7 +102,7 @@ class SliceWatcher:
         elif shared.state is not State.SERVING:
             pass  # during startup and shutdown, the launching command detects the death itself
         elif not shared.in_view(peer):
-            self._steps.give_up(f"{peer} lost: {reason}")
+            self._steps.abort(f"{peer} lost: {reason}")
         elif record.join is None:
             self.not_started(peer, reason)
         else:

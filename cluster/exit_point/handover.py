@@ -79,16 +79,16 @@ class Publisher:
     first: int = 1
     """The first sequence seen. The outcome of earlier publications was lost in a recovery, or evicted."""
 
-    def rejected(self, run: Run, doubles: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
+    def rejected(self, run: Run, duplicates: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
         """Return (sequence, reason) for each rejected publication of a run, given the matchers' rejections in `found`.
 
         The duplicates at the start of the run keep their original outcome if it is known, because the user's permission
         may have changed since.
         """
-        begin = run.first_sequence + doubles
+        begin = run.first_sequence + duplicates
         fresh = [one for one in found if one[0] >= begin]
         again = [one for one in found if one[0] < min(begin, self.first)]
-        if doubles and self.refused:
+        if duplicates and self.refused:
             reasons = dict(found)
             again += [
                 (sequence, reasons.get(sequence, REFUSED_BEFORE))

@@ -78,7 +78,7 @@ from cluster.messages import (
 )
 from cluster.view import View, view_of
 
-PUBLISHERS_REMEMBERED = 1_000_000
+PUBLISHERS_MAX = 1_000_000
 """The limit above which idle publishers' deduplication state is evicted; about 200 bytes per publisher."""
 
 
@@ -113,7 +113,7 @@ class ExitPoint:
         self._view: View | None = None
         self._next: View | None = None
         self._handover: Handover | None = None
-        self._said_ended = False
+        self._epoch_done_sent = False
         self._streams: defaultdict[tuple[int, int], EpochStream] = defaultdict(EpochStream)  # by epoch and access point
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
@@ -176,7 +176,7 @@ class ExitPoint:
                     handover.epoch_ended(peer.slot, self._out)
                     self._go_on()
             case Commit(epoch):
-                if self._said_ended or (self._view is not None and self._view.epoch == epoch):
+                if self._epoch_done_sent or (self._view is not None and self._view.epoch == epoch):
                     self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
             case Retire(epoch):
                 self._retire(epoch)
@@ -185,7 +185,7 @@ class ExitPoint:
             case Abort(epoch):
                 self._next = self._handover = None
                 if self._view is not None:
-                    self._forget_streams()
+                    self._drop_old_streams()
                 self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
             case _:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
@@ -243,26 +243,26 @@ class ExitPoint:
         for run in share.runs:
             key = (run.publisher, run.instance)
             publisher = self._publisher(key, run)
-            doubles = 0
+            duplicates = 0
             if publisher.released >= run.first_sequence:
-                doubles = min(publisher.released - run.first_sequence + 1, run.count)
-                skipped.update(range(first, first + doubles))
-                self.counters["duplicates"] += doubles
-            skips.append(doubles)
+                duplicates = min(publisher.released - run.first_sequence + 1, run.count)
+                skipped.update(range(first, first + duplicates))
+                self.counters["duplicates"] += duplicates
+            skips.append(duplicates)
             last = run.first_sequence + run.count - 1
-            if doubles < run.count:
+            if duplicates < run.count:
                 publisher.released = last
-            pending = Pending(0, run.client, last, [], False, (0, 0, doubles))
-            if results[0].rejected or (doubles and publisher.refused):
-                found_broken = [
+            pending = Pending(0, run.client, last, [], False, (0, 0, duplicates))
+            if results[0].rejected or (duplicates and publisher.refused):
+                found_rejected = [
                     (run.first_sequence + at - first, reason)
                     for at, reason in results[0].rejected
                     if first <= at < first + run.count
                 ]
-                pending.rejected = publisher.rejected(run, doubles, found_broken)
-                broken = sum(sequence >= run.first_sequence + doubles for sequence, _ in pending.rejected)
+                pending.rejected = publisher.rejected(run, duplicates, found_rejected)
+                broken = sum(sequence >= run.first_sequence + duplicates for sequence, _ in pending.rejected)
                 rejected += broken
-                pending.outcome = (0, broken, doubles)
+                pending.outcome = (0, broken, duplicates)
             publisher.pending.append(pending)
             owed.append((key, publisher, pending))
             first += run.count
@@ -288,8 +288,8 @@ class ExitPoint:
         """Return the state of the run's publisher, creating it if necessary."""
         publisher = self._publishers.get(key)
         if publisher is None:
-            if len(self._publishers) >= PUBLISHERS_REMEMBERED:
-                self._forget_idle()
+            if len(self._publishers) >= PUBLISHERS_MAX:
+                self._evict_idle()
             publisher = self._publishers[key] = Publisher(first=run.first_sequence)
             if self._written is not None:
                 publisher.covered = self._written.covered(run)
@@ -299,7 +299,7 @@ class ExitPoint:
             self._handover.touched(key)
         return publisher
 
-    def _forget_idle(self) -> None:
+    def _evict_idle(self) -> None:
         for key, publisher in self._publishers.items():
             if not publisher.pending:
                 del self._publishers[key]
@@ -400,7 +400,7 @@ class ExitPoint:
         assert self._view is not None, "a second view before a first"
         self._next = view
         self._handover = Handover(self._slot, self._view, view, self._publishers)
-        self._said_ended = False
+        self._epoch_done_sent = False
 
     def _over(self, epoch: int, access_point: int) -> bool:
         """Return whether the stream has ended and is fully released."""
@@ -439,15 +439,15 @@ class ExitPoint:
             handover.release(self._out)
         for slot in after.access_points:
             self._advance((after.epoch, slot))
-        if handover.finished and not self._said_ended:
-            self._said_ended = True
+        if handover.finished and not self._epoch_done_sent:
+            self._epoch_done_sent = True
             self._out.append(Send(COORDINATOR_PEER, EpochDone(after.epoch)))
 
     def _retire(self, epoch: int) -> None:
         if self._next is not None and self._next.epoch == epoch:
             self._view = self._next
             self._next = self._handover = None
-            self._forget_streams()
+            self._drop_old_streams()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._view is not None and self._slot not in self._view.exit_points:
             self._leave()
@@ -457,20 +457,20 @@ class ExitPoint:
         self._view = view
         self._since = view.epoch
         self._next = self._handover = None
-        self._said_ended = False
+        self._epoch_done_sent = False
         self._streams.clear()
         self._publishers.clear()
-        self._settlement.forget()
+        self._settlement.reset()
         self._rebuilding = None
         if self._written is not None:
-            self._written.forget()
+            self._written.reset()
         self._adopt(view)
         if self._slot not in view.exit_points:
             self._leave()
 
-    def _forget_streams(self) -> None:
+    def _drop_old_streams(self) -> None:
         """Delete the streams of all epochs except the current one."""
         assert self._view is not None, "streams without a view"
         for key in [key for key in self._streams if key[0] != self._view.epoch]:
-            assert not self._streams[key].shares, f"{self._peer} forgets {key}, not all of which is released"
+            assert not self._streams[key].shares, f"{self._peer} drops stream {key} before it is fully released"
             del self._streams[key]

@@ -76,12 +76,12 @@ class WrittenMarks:
             for first, last in ranges.pairs():
                 own.add_range(first, last)
 
-    def forget(self, key: Key) -> None:
+    def remove(self, key: Key) -> None:
         """Remove a publisher that has advanced past its watermark."""
         del self.upto[key]
         self.unmatched.pop(key, None)
 
-    def forget_oldest(self) -> None:
+    def evict_oldest(self) -> None:
         """Evict the least recently written publisher."""
         key, _ = self.upto.popitem(last=False)
         self.unmatched.pop(key, None)

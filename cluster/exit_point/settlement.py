@@ -74,29 +74,29 @@ class Settlement:
         if len(publisher.pending) == 1 and not publisher.pending[0].waits:
             # Fast path for a single run.
             done = publisher.pending.popleft()
-            self._tell(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
+            self._acknowledge(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
             return publisher.follower is not None
-        told: Pending | None = None
+        previous: Pending | None = None
         runs = 0
         rejected: list[tuple[int, str]] = []
         outcome: Outcome = (0, 0, 0)
         while publisher.pending and not publisher.pending[0].waits:
             done = publisher.pending.popleft()
-            if told is not None and told.client != done.client:
-                self._tell(key, publisher, told, runs, rejected, outcome, handover, out)
+            if previous is not None and previous.client != done.client:
+                self._acknowledge(key, publisher, previous, runs, rejected, outcome, handover, out)
                 runs = 0
                 rejected = []
                 outcome = (0, 0, 0)
-            told = done
+            previous = done
             runs += 1
             rejected += done.rejected
             outcome = _added(outcome, done.outcome)
-        if told is None:
+        if previous is None:
             return False
-        self._tell(key, publisher, told, runs, rejected, outcome, handover, out)
+        self._acknowledge(key, publisher, previous, runs, rejected, outcome, handover, out)
         return publisher.follower is not None and not publisher.pending
 
-    def _tell(
+    def _acknowledge(
         self,
         key: PublisherKey,
         publisher: Publisher,
@@ -124,7 +124,7 @@ class Settlement:
                 out.append(Send(Peer(CONNECTION_POINT, slot), Acknowledge(*done, epoch)))
         self.acknowledgements.clear()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Discard all pending runs, which publishers retransmit after a recovery."""
         self.tokens.clear()
         self.acknowledgements.clear()

@@ -20,9 +20,9 @@ from cluster.messages import SESSION_BITS, Result, Run, slot_of
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 
-NOTIFICATIONS_MOST = 256
-MERGED_MOST = 100
-"""The notification counts above which numpy is faster. MERGED_MOST applies to results that need merging."""
+NOTIFICATIONS_MAX = 256
+MERGED_MAX = 100
+"""The notification counts above which numpy is faster. MERGED_MAX applies to results that need merging."""
 
 _count = attrgetter("count")
 
@@ -30,7 +30,7 @@ _count = attrgetter("count")
 def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined | None:
     """Return the same result as `join`, or None if the batch is large enough for `join` to be faster."""
     size = sum([len(answer.matches) for answer in answers]) // 4
-    if size > NOTIFICATIONS_MOST:
+    if size > NOTIFICATIONS_MAX:
         return None
     if len(answers) == 1 and not (skipped or answers[0].members or 0 in unpack(UINT32, answers[0].notifications)):
         clients = unpack(UINT64, answers[0].clients)
@@ -39,7 +39,7 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
             matched, run, sequence = _located(runs, unpack(UINT32, hits.matched))
             columns = (run, sequence, hits.lengths, hits.payload, *_by_client(hits, clients))
             return matched, [Part(clients[0] >> SESSION_BITS, list(matched), columns)]
-    if size > MERGED_MOST:
+    if size > MERGED_MAX:
         return None
     found = merge(answers)
     if members := members_of(answers):

@@ -50,7 +50,7 @@ class Written:
         """Take ownership of the watermarks that were read from the matched output."""
         self._marks = marks
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Discard the runs that wait for a disk sync, which publishers retransmit after a recovery."""
         self._waiting.clear()
 
@@ -125,7 +125,7 @@ class Written:
                     rows += sum(first <= place < first + before for place in found)
                     skips[at] = before
                 if run.last_sequence >= mark:
-                    self._marks.forget(key)
+                    self._marks.remove(key)
             first += run.count
         return rows
 

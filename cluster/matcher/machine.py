@@ -79,7 +79,7 @@ from cluster.messages import (
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.metrics.busiest import Busiest
 from cluster.view import View, key_group, view_of
-from cluster.view.routing import teller_of
+from cluster.view.routing import unmatched_sender_of
 
 if TYPE_CHECKING:
     from cluster.index import Hits
@@ -371,7 +371,7 @@ class Matcher:
         counters["publications"] += publications.count
         counters["hits"] += hits.count
         counters["rejected"] += len(publications.rejected)
-        send_all = self._output_all and teller_of(batch.expect, batch.sequence) == self._slot
+        send_all = self._output_all and unmatched_sender_of(batch.expect, batch.sequence) == self._slot
         members = self._members_among(hits) if self._members else None
         out: list[Instruction] = []
         for part in _parts(batch, publications):

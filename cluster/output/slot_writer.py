@@ -312,7 +312,7 @@ class SlotWriter:
                 fresh.pop((run.publisher, run.instance), None)
                 fresh[run.publisher, run.instance] = None  # keep the most recent publisher last
         while len(self._marks) > MARKS_REMEMBERED:
-            self._marks.forget_oldest()
+            self._marks.evict_oldest()
         position = self._marks_file.position
         try:
             self._marks_file.write(encode_record(_marks(self._marks, fresh)))

@@ -12,7 +12,7 @@ from typing import Any
 
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.memory import CoordinatorMemory, Operation, decode_memory, decode_operation
+from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -81,8 +81,8 @@ class CoordinatorDisk:
         if persist.entry is not None:
             self._entries[persist.entry[0]] = persist.entry[1]
 
-    def read(self) -> tuple[CoordinatorMemory | None, list[Operation]]:
-        memory = None if self._memory is None else decode_memory(self._memory)
+    def read(self) -> tuple[StoredState | None, list[Operation]]:
+        memory = None if self._memory is None else decode_state(self._memory)
         return memory, [decode_operation(self._entries[number]) for number in sorted(self._entries)]
 
 

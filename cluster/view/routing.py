@@ -46,7 +46,7 @@ def exit_point_of(exit_points: Sequence[int], publisher: str) -> int:
     return _chosen(publisher, tuple(exit_points))
 
 
-def teller_of(matchers: Sequence[int], sequence: int) -> int:
+def unmatched_sender_of(matchers: Sequence[int], sequence: int) -> int:
     """Return the matcher that also forwards a batch's unmatched publications, when the output stores everything.
 
     Every matcher computes the same choice from the batch's `expect` and `sequence`. Hashing the sequence spreads the

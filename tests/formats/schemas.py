@@ -29,7 +29,7 @@ from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.rules.folded_subscription import FoldStatus
-from cluster.coordinator.memory import CoordinatorMemory, Operation
+from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.folding import fold
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
@@ -121,7 +121,7 @@ def formats():
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
-    coordinator += describe_types(state=CoordinatorMemory, operation=Operation, users=UsersDocument, autoscaler=Memory)
+    coordinator += describe_types(state=StoredState, operation=Operation, users=UsersDocument, autoscaler=Memory)
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     return [Format("coordinator", store.FORMAT, coordinator), *others]
 

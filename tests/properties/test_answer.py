@@ -36,7 +36,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.view import View
-from cluster.view.routing import teller_of
+from cluster.view.routing import unmatched_sender_of
 from tests.unit.views import view
 
 ACCESS = Peer(ACCESS_POINT, 4)
@@ -189,7 +189,7 @@ class Bench:
         checked = DecodedBatch(batch.lengths, batch.payload)
         reasons = dict(checked.rejected)
         rows = self.scan.match(checked).tuples()
-        send_all = self._all and teller_of(batch.expect, batch.sequence) == 0
+        send_all = self._all and unmatched_sender_of(batch.expect, batch.sequence) == 0
         sent = []
         for slot in sorted({exit_point for exit_point, _, _ in stretches}):
             own = [at for at, (exit_point, _, _) in enumerate(stretches) if exit_point == slot]

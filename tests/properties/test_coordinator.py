@@ -22,8 +22,8 @@ import pytest
 
 from cluster.config import STRATEGIES, Config, Layers, Timing, Transitions
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.memory import decode_memory, decode_operation
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import decode_operation, decode_state
 from cluster.coordinator.target import PLURALS, slots_of
 from cluster.coordinator.transition import TransitionPhase
 from cluster.messages import (
@@ -255,7 +255,7 @@ class World:
                         assert operation.state == "running", "a view change for an operation that has ended"
                     if isinstance(message, Commit):
                         assert self.memory is not None
-                        view = decode_memory(self.memory).view
+                        view = decode_state(self.memory).view
                         assert view is not None
                         assert view.epoch == message.epoch, "told before it is on disk"
                     if isinstance(message, Recover | Resume):
@@ -273,7 +273,7 @@ class World:
     def owes(self, process: Process) -> bool:
         """Tell whether the process may not be ended: it is of a view that is or was decided, alive, and heard."""
         assert self.memory is not None
-        memory = decode_memory(self.memory)
+        memory = decode_state(self.memory)
         members: list[Any] = [] if memory.view is None else memory.view.members
         known = {(one.peer, one.incarnation) for one in (*members, *memory.leaving)}
         return (process.peer, process.incarnation) in known and not process.left and not process.cut
@@ -281,7 +281,7 @@ class World:
     def check_recovery(self, message: Recover | Resume) -> None:
         """Its view is on disk before it is told; it is over when everybody who lives has done his part."""
         assert self.memory is not None
-        view = decode_memory(self.memory).view
+        view = decode_state(self.memory).view
         assert view is not None
         assert view.epoch == message.epoch, "told before it is on disk"
         if isinstance(message, Resume):
@@ -293,7 +293,7 @@ class World:
     def check_users(self, peer: Peer, message: Users | Serve) -> None:
         """They are on disk before they are told; who lets clients in has the newest ones, or gets them before."""
         assert self.memory is not None
-        users = decode_memory(self.memory).users
+        users = decode_state(self.memory).users
         assert users is not None
         if isinstance(message, Users):
             assert message == users, "told before they are on disk"
@@ -324,11 +324,11 @@ class World:
 
     def crash(self) -> None:
         """The coordinator dies and comes again; what was on its lanes is lost."""
-        if self.memory is None or decode_memory(self.memory).view is None:
+        if self.memory is None or decode_state(self.memory).view is None:
             return
         history = [decode_operation(self.entries[number]) for number in sorted(self.entries)]
         assert self.memory is not None
-        self.machine = Coordinator(CONFIG, decode_memory(self.memory), history)
+        self.machine = Coordinator(CONFIG, decode_state(self.memory), history)
         for process in self.processes.values():
             process.inbox = deque(["join"])
             process.cut = False
@@ -424,7 +424,7 @@ class World:
         view = machine._shared.view
         assert view is not None
         assert self.memory is not None
-        memory = decode_memory(self.memory)
+        memory = decode_state(self.memory)
         assert memory.view == view.install()
         assert memory.leaving == []
         assert memory.replaced == []

@@ -106,10 +106,10 @@ def empty_matcher_stands_in(replace: Replace) -> None:
 
 @mutant("a dead matcher that had a copy is never replaced", seeds=10, scenario="failover")
 def never_repaired(replace: Replace) -> None:
-    def go_on(self: Repairs) -> None:
-        self._shared.memory.repair = None
+    def advance(self: Repairs) -> None:
+        self._shared.stored.repair = None
 
-    replace(Repairs, "go_on", go_on)
+    replace(Repairs, "advance", advance)
 
 
 @mutant("a matcher is rebuilt only if it is the first holder of its key groups", seeds=0, scenario="failover_midway")

@@ -26,8 +26,8 @@ from cluster.access_point import AccessPoint
 from cluster.config import Config, Layers
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.memory import encode_memory, encode_operation
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import encode_operation, encode_state
 from cluster.exit_point.machine import ExitPoint
 from cluster.index import Scan
 from cluster.matcher import machine as matcher
@@ -173,7 +173,7 @@ class Graph:
     def _coordinator(self, config: Config, *disk: Any) -> Handle:
         if not disk or disk[0] is None:
             return Handle(self.pool, self.pool.root("coordinator", lambda: Coordinator(config)))
-        memory, history = encode_memory(disk[0]), [encode_operation(one) for one in disk[1]]
+        memory, history = encode_state(disk[0]), [encode_operation(one) for one in disk[1]]
 
         def make() -> Coordinator:
             again = assembly.CoordinatorDisk()
@@ -455,7 +455,7 @@ class Graph:
         assert view is not None, "no view"
         roles = [peer for peer, _, _ in self.pool.things[state[2]]]
         newcomers = [peer for peer in roles if view.member(peer) is None]
-        leaving = {member.peer for member in machine._shared.memory.leaving}
+        leaving = {member.peer for member in machine._shared.stored.leaving}
         if decided or urgent is not None:
             return []
         return [self._move("crash", None, peer) for peer in newcomers if peer not in leaving]
@@ -563,7 +563,7 @@ class Graph:
         require(coordinator.state is State.SERVING, f"the coordinator is {coordinator.state.value} for ever")
         transition = coordinator._shared.transition
         require(transition is None, f"the view change never ends: {transition and transition.phase}")
-        require(not coordinator._shared.memory.leaving, f"{coordinator._shared.memory.leaving} never leave")
+        require(not coordinator._shared.stored.leaving, f"{coordinator._shared.stored.leaving} never leave")
         for operation in coordinator._operations.history:
             require(operation.state != "running", "the operation never ends")
             require(self.scope.crash != "" or operation.state == "done", f"the operation is {operation.state}")

@@ -129,7 +129,9 @@ def acknowledge_on_release(replace: Replace) -> None:
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
         while publisher.pending:
             done = publisher.pending.popleft()
-            self._settlement._tell(key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out)
+            self._settlement._acknowledge(
+                key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
+            )
 
     replace(ExitPoint, "_settle", settle)
 
@@ -139,7 +141,9 @@ def acknowledge_out_of_order(replace: Replace) -> None:
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
         for done in [one for one in publisher.pending if not one.waits]:
             publisher.pending.remove(done)
-            self._settlement._tell(key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out)
+            self._settlement._acknowledge(
+                key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
+            )
 
     replace(ExitPoint, "_settle", settle)
 
@@ -158,12 +162,12 @@ def first_delivered_counts_for_all(replace: Replace) -> None:
 
 @mutant("the exit point forgets to tell which publications were rejected", seeds=20)
 def rejections_untold(replace: Replace) -> None:
-    original = Settlement._tell
+    original = Settlement._acknowledge
 
     def tell(self: Settlement, key: Any, publisher: Any, last: Any, runs: int, rejected: Any, *more: Any) -> None:
         original(self, key, publisher, last, runs, [], *more)
 
-    replace(Settlement, "_tell", tell)
+    replace(Settlement, "_acknowledge", tell)
 
 
 # The connection point ---------------------------------------------------------------------------------------------

@@ -69,7 +69,7 @@ def marks_of_own_slot(replace: Replace) -> None:
     def learn(self: Written, marks: WrittenMarks) -> None:
         own = self.__dict__.setdefault("own", {})
         for key in [key for key in marks.upto if key not in own]:
-            marks.forget(key)
+            marks.remove(key)
         original(self, marks)
 
     append = Written.append

@@ -40,7 +40,9 @@ def acknowledged_too_early(replace: Replace) -> None:
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
         while self._since > 1 and publisher.pending:
             done = publisher.pending.popleft()
-            self._settlement._tell(key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out)
+            self._settlement._acknowledge(
+                key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
+            )
         original(self, key, publisher)
 
     replace(ExitPoint, "_settle", settle)
@@ -304,14 +306,14 @@ def second_death_forgets_the_first(replace: Replace) -> None:
 
 @mutant("the coordinator's next incarnation does not know who had died", seeds=120, scenario="crash_all")
 def replaced_not_remembered(replace: Replace) -> None:
-    original = SharedState.remember
+    original = SharedState.persist
 
-    def remember(self: SharedState, operation: Any = None) -> None:
-        replaced, self.memory.replaced = self.memory.replaced, []
+    def persist(self: SharedState, operation: Any = None) -> None:
+        replaced, self.stored.replaced = self.stored.replaced, []
         original(self, operation)
-        self.memory.replaced = replaced
+        self.stored.replaced = replaced
 
-    replace(SharedState, "remember", remember)
+    replace(SharedState, "persist", persist)
 
 
 @mutant("the view of a recovery is announced and not written down", seeds=0, scenario="crash_all")
@@ -333,7 +335,7 @@ def decision_taken_back(replace: Replace) -> None:
 
     def taken_back(self: Recoveries, dead: Sequence[Peer], reason: str) -> None:
         transition = self._shared.transition
-        if transition is not None and transition.decided and not self._shared.memory.leaving:
+        if transition is not None and transition.decided and not self._shared.stored.leaving:
             members = {member.peer for member in transition.before.members}
             if all(member.peer in members for member in transition.after.members):
                 self._shared.view = transition.before

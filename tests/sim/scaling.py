@@ -216,7 +216,7 @@ class Scaling:
         """A process that is in no view yet dies."""
         assembly = self._world.assembly
         view = assembly.coordinator._shared.view
-        leaving = {member.peer for member in assembly.coordinator._shared.memory.leaving}
+        leaving = {member.peer for member in assembly.coordinator._shared.stored.leaving}
         if view is None or assembly.coordinator.state is not State.SERVING:
             return
         newcomers = [peer for peer in sorted(assembly.roles) if view.member(peer) is None and peer not in leaving]
@@ -292,8 +292,8 @@ class Scaling:
                 self._world.assembly.incarnations.get(member.peer) == member.incarnation
                 for member in (coordinator._shared.view.members if coordinator._shared.view is not None else ())
             )
-            and not coordinator._shared.memory.leaving
-            and coordinator._shared.memory.repair is None
+            and not coordinator._shared.stored.leaving
+            and coordinator._shared.stored.repair is None
             and not any(
                 role.machine._leftovers
                 for role in self._world.assembly.roles.values()

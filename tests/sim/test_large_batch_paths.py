@@ -11,7 +11,7 @@ SEEDS = 3
 
 @pytest.mark.parametrize("scenario", ["crash", "exit_points", "moves_crash", "output_all", "users_crash", "failover"])
 def test_no_promise_is_broken(scenario, monkeypatch):
-    monkeypatch.setattr(small_join, "NOTIFICATIONS_MOST", 0)
+    monkeypatch.setattr(small_join, "NOTIFICATIONS_MAX", 0)
     monkeypatch.setattr(notification_shares, "MANY", 0)
     monkeypatch.setattr(notification_shares, "MANY_EACH", 0)
     monkeypatch.setattr(notification_intake, "LONG_RUN", 0)

@@ -8,8 +8,8 @@ import msgspec
 
 from cluster.config import Config, Layers, Transitions
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.memory import CoordinatorMemory, Operation, decode_memory, decode_operation
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -68,7 +68,7 @@ class Control:
     """
 
     def __init__(
-        self, config: Config, memory: CoordinatorMemory | None = None, history: list[Operation] | None = None
+        self, config: Config, memory: StoredState | None = None, history: list[Operation] | None = None
     ) -> None:
         self.config = config
         self.machine = Coordinator(config, memory, history or [])
@@ -247,7 +247,7 @@ class Control:
         history = [decode_operation(self._entries[number]) for number in sorted(self._entries)]
         again = Control.__new__(Control)
         again.config = self.config
-        again.machine = Coordinator(self.config, decode_memory(self._memory), history, cold=cold)
+        again.machine = Coordinator(self.config, decode_state(self._memory), history, cold=cold)
         again.running = {} if cold else dict(self.running)
         again.pending = []
         again.silent = set()

@@ -26,7 +26,7 @@ class UserCluster:
             raise KittiwakeError("no answer")
         if not isinstance(question, OperatorRequest):
             return Status(b'{"sessions": %d}' % len(self.control.machine._shared.sessions))
-        users = self.control.machine._shared.memory.users
+        users = self.control.machine._shared.stored.users
         if self.holds and users is not None:
             for peer in self.control.running:
                 if peer.layer == CONNECTION_POINT:
@@ -40,7 +40,7 @@ class UserCluster:
     @property
     def users(self) -> set[str]:
         """The names that the coordinator has."""
-        users = self.control.machine._shared.memory.users
+        users = self.control.machine._shared.stored.users
         assert isinstance(users, Users)
         return set(decode(users.document).users) if users.document else set()
 

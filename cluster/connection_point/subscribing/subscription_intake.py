@@ -262,7 +262,7 @@ class SubscriptionIntake:
         assert session.connection is not None, "a request needs a connection"
         asked.asked_us = self._table.connections[session.connection].now_us
         if session.durable is not None:
-            asked.connection, asked.portion = session.connection, self._journal.present
+            asked.connection, asked.journal_batch = session.connection, self._journal.present
         self._changes.send(session.access_point, [change])
 
     def changed(self, numbers: list[int]) -> None:
@@ -293,7 +293,7 @@ class SubscriptionIntake:
                 self._drop_reports.send(session)  # report earlier drops under the previous policy
                 self._out.write(session, done)
             elif change.connection == session.connection:
-                self._journal.when(change.portion, partial(self._done, session, change.connection, done))
+                self._journal.when(change.journal_batch, partial(self._done, session, change.connection, done))
             initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
             if initial is not None and not initial.asking:
                 self._validity.ask(change.session, initial)

@@ -171,7 +171,7 @@ def test_waves_follow_one_another_at_once_and_are_as_large_as_allowed() -> None:
     control.ask("scale", matchers=2)
     while not control.sent(Retire):
         control.answer()
-    assert not control.machine._shared.memory.leaving
+    assert not control.machine._shared.stored.leaving
     assert control.sent(Prepare).count(AP) == 1
     control.answer()
     assert control.sent(Prepare).count(AP) == 2
@@ -359,7 +359,7 @@ def aborted(control: Control, reason: str) -> None:
     assert operation["state"] == "aborted"
     assert reason in operation["reason"]
     assert control.slots() == [0]
-    assert control.machine._shared.memory.wanted[MATCHER] == [0]
+    assert control.machine._shared.stored.wanted[MATCHER] == [0]
     assert control.machine._shared.transition is None
     assert M1 not in control.running, "the newcomer is stopped"
     assert control.machine.state is State.SERVING
@@ -766,7 +766,7 @@ def test_a_leaver_that_does_not_come_again_is_waited_for_until_it_counts_as_lost
     assert again.join(M1) == [Stop(M1, 5)], "too late"
     again.settle()
     assert again.operation()["state"] == "done"
-    assert again.machine._shared.memory.leaving == []
+    assert again.machine._shared.stored.leaving == []
 
 
 def test_after_an_abort_the_groups_stay_where_they_are() -> None:

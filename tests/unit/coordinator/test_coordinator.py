@@ -10,8 +10,8 @@ import pytest
 from cluster.config import Config, Layers
 from cluster.coordinator.arrivals import expected_slots
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.memory import CoordinatorMemory, decode_memory
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -120,7 +120,7 @@ def test_it_has_a_process_started_for_each_slot_and_remembers_their_incarnations
     assert [one for one in out if isinstance(one, Spawn)] == [Spawn(*one) for one in INCARNATIONS.items()]
     (persist,) = [one for one in out if isinstance(one, Persist)]
     sizes = {"connection_points": 2, "access_points": 1, "matchers": 2, "exit_points": 1, "matcher_copies": 1}
-    assert decode_memory(persist.memory) == CoordinatorMemory(incarnation=len(SLOTS), configured=sizes)
+    assert decode_state(persist.memory) == StoredState(incarnation=len(SLOTS), configured=sizes)
 
 
 def test_processes_are_listed_in_the_direction_of_the_data() -> None:

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.coordinator.memory import decode_memory
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import decode_state
 from cluster.language.fitting import Seen
 from cluster.messages import (
     ACCESS_POINT,
@@ -79,7 +79,7 @@ def view(control: Control) -> View:
 def replaced(control: Control) -> list[Any]:
     """Return what is on disk of those who have died."""
     assert control._memory is not None, "nothing is on disk"
-    return [(layer, slot) for layer, slot, _ in decode_memory(control._memory).replaced]
+    return [(layer, slot) for layer, slot, _ in decode_state(control._memory).replaced]
 
 
 def fail(control: Control, peer: Peer, reason: str) -> None:

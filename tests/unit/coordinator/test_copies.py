@@ -7,7 +7,7 @@ import itertools
 import msgspec
 import pytest
 
-from cluster.coordinator.memory import decode_memory, encode_memory
+from cluster.coordinator.stored_state import decode_state, encode_state
 from cluster.language.fitting import Seen
 from cluster.messages import (
     CONNECTION_POINT,
@@ -174,7 +174,7 @@ def test_the_slot_of_a_dropped_matcher_is_free_again_if_the_coordinator_crashes_
     control = served()
     control.silent.add(Peer(EXIT_POINT, 1))
     control.ask("scale", exit_points=2)
-    first_write = next(one for one in control.die(M0) if isinstance(one, Persist) and decode_memory(one.memory).leaving)
+    first_write = next(one for one in control.die(M0) if isinstance(one, Persist) and decode_state(one.memory).leaving)
     control._memory = first_write.memory
     control = control.restart()
     control.rejoin()
@@ -230,9 +230,9 @@ def test_a_repair_can_be_aborted_between_two_tries():
 def test_a_data_directory_that_names_no_copies_keeps_the_sizes_it_was_scaled_to():
     control = served(1, 1)
     scaled(control, matchers=3)
-    memory = decode_memory(control._memory)
+    memory = decode_state(control._memory)
     del memory.configured["matcher_copies"]
-    control._memory = encode_memory(memory)
+    control._memory = encode_state(memory)
     control = control.restart(cold=True)
     control.settle()
     assert control.slots() == [0, 1, 2]

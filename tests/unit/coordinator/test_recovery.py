@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MOST, Recovery, RecoveryPhase
+from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MAX, Recovery, RecoveryPhase
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -90,7 +90,7 @@ def test_starts_are_tried_again_ever_more_seldom() -> None:
         recovery.now_ms = at
         assert recovery.due() == [M1]
         assert recovery.due() == []
-    assert waits == [min(RETRY_MS << place, RETRY_MS_MOST) for place in range(10)]
+    assert waits == [min(RETRY_MS << place, RETRY_MS_MAX) for place in range(10)]
 
 
 def test_each_slot_waits_for_itself_and_troubles_end_when_all_are_back() -> None:

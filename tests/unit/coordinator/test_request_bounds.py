@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cluster.coordinator.requests import BUSIEST_MOST
+from cluster.coordinator.requests import BUSIEST_MAX
 from cluster.coordinator.target import MAX_SLOTS
 from cluster.messages import (
     CONNECTION_POINT,
@@ -35,7 +35,7 @@ def asked(command: str, arguments: dict[str, Any]) -> Answer | None:
     """Return the answer, None if the question was passed on."""
     machine = serving()
     machine.handle(Received(Peer(CONNECTION_POINT, 0), SessionOpened("roof", CLIENT, 1)))
-    busiest = [(subscription_id(CLIENT, number), 10_000) for number in range(BUSIEST_MOST + 1)]
+    busiest = [(subscription_id(CLIENT, number), 10_000) for number in range(BUSIEST_MAX + 1)]
     for at_ms in (1000, 2000):
         report = Report(at_ms, {"hits": at_ms}, {}, [], None, busiest=busiest)
         machine.handle(Received(Peer(MATCHER, 0), report))
@@ -48,7 +48,7 @@ def asked(command: str, arguments: dict[str, Any]) -> Answer | None:
 @pytest.mark.parametrize(
     ("command", "others", "name", "first", "last"),
     [
-        ("busiest", {}, "top", 1, BUSIEST_MOST),
+        ("busiest", {}, "top", 1, BUSIEST_MAX),
         ("plan", {}, "matchers", 1, MAX_SLOTS),
         ("why", ROOF, "number", 0, (1 << SUBSCRIPTION_BITS) - 1),
         ("why", ROOF, "sequence", 0, (1 << 64) - 1),
@@ -67,8 +67,8 @@ def test_the_first_and_the_last_are_allowed_and_none_beyond(
 
 
 def test_as_many_are_named_as_are_asked_for() -> None:
-    assert REPORTED >= BUSIEST_MOST, "else fewer may be known than can be asked for"
-    for top in (1, 2, BUSIEST_MOST):
+    assert REPORTED >= BUSIEST_MAX, "else fewer may be known than can be asked for"
+    for top in (1, 2, BUSIEST_MAX):
         answer = asked("busiest", {"top": top})
         assert answer is not None
         assert len(json.loads(answer.document)["subscriptions"]) == top

@@ -90,8 +90,8 @@ def with_sorted_numbers(message):
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("limit", [0, 10**6], ids=["numpy", "small"])
 def test_messages_tokens_and_outcomes_are_those_of_the_plain_loop(monkeypatch, limit, shared):
-    monkeypatch.setattr(small_join, "NOTIFICATIONS_MOST", limit)
-    monkeypatch.setattr(small_join, "MERGED_MOST", limit)
+    monkeypatch.setattr(small_join, "NOTIFICATIONS_MAX", limit)
+    monkeypatch.setattr(small_join, "MERGED_MAX", limit)
     rng = random.Random(1)
     for _ in range(250):
         batch = random_batch(rng, shared=shared)
@@ -114,7 +114,7 @@ def notifications(message):
 
 
 def test_messages_that_share_their_publications_give_each_client_the_same(monkeypatch):
-    monkeypatch.setattr(small_join, "NOTIFICATIONS_MOST", 0)
+    monkeypatch.setattr(small_join, "NOTIFICATIONS_MAX", 0)
     monkeypatch.setattr(join, "SHARED_FROM", 0)
     rng = random.Random(3)
     for _ in range(250):

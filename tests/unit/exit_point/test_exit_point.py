@@ -411,7 +411,7 @@ def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int)
 
 
 def test_idle_publishers_are_forgotten_and_busy_ones_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PUBLISHERS_REMEMBERED", 10)
+    monkeypatch.setattr(module, "PUBLISHERS_MAX", 10)
     bench = Bench()
     bench.join(result([run("busy")], {0: {client_key(0, 1): [0]}}, sequence=1))
     for number in range(50):

@@ -78,7 +78,7 @@ def test_logs_are_joined() -> None:
     assert one.upto == {("a", 1): 6, ("b", 1): 3}
     assert unmatched(one) == {"a": [(1, 2), (4, 5)]}
     assert unmatched(other) == {"a": [(4, 5)]}
-    one.forget(("a", 1))
+    one.remove(("a", 1))
     assert (dict(one.upto), one.unmatched) == ({("b", 1): 3}, {})
 
 

@@ -37,7 +37,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.view import first_view
-from cluster.view.routing import teller_of
+from cluster.view.routing import unmatched_sender_of
 
 ACCESS = Peer(ACCESS_POINT, 6)
 
@@ -170,7 +170,7 @@ def test_each_exit_point_gets_its_own_runs() -> None:
 
 def told(expect: list[int], slot: int) -> int:
     """Return a batch's sequence for which this matcher is the one that shows everything."""
-    return next(sequence for sequence in range(1, 1000) if teller_of(expect, sequence) == slot)
+    return next(sequence for sequence in range(1, 1000) if unmatched_sender_of(expect, sequence) == slot)
 
 
 def test_where_all_is_written_one_matcher_shows_what_matches_nothing() -> None:

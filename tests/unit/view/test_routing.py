@@ -10,7 +10,7 @@ import pytest
 
 from cluster.messages import ACCESS_POINT, DATA_LAYERS, Member, client_key
 from cluster.view import first_view
-from cluster.view.routing import access_point_of, copy_of, exit_point_of, teller_of
+from cluster.view.routing import access_point_of, copy_of, exit_point_of, unmatched_sender_of
 from tests.unit.views import grid_view
 
 
@@ -58,7 +58,7 @@ def test_the_choice_is_the_same_in_every_process() -> None:
 
 def test_matchers_take_turns_in_showing_everything_whatever_size_batches_have() -> None:
     for size in (1, 3, 64, 1024):
-        told = Counter(teller_of([1, 4, 6], 1 + size * number) for number in range(3000))
+        told = Counter(unmatched_sender_of([1, 4, 6], 1 + size * number) for number in range(3000))
         assert sorted(told) == [1, 4, 6]
         assert max(told.values()) < 1.2 * min(told.values()), (size, told)
 

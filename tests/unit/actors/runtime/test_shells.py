@@ -742,7 +742,7 @@ async def test_an_operator_that_leaves_before_its_answer_does_no_harm() -> None:
         handler = cluster.shells[peer].handler
         cluster.shells[peer].handler = None  # it answers nothing
         asking = asyncio.create_task(cluster.admin.why({"n": 1}, client_id="lab"))
-        questions = cluster.coordinator._questions
+        questions = cluster.coordinator._queries
         while not questions._open:
             await asyncio.sleep(0.001)
         asking.cancel()

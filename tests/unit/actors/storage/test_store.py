@@ -16,12 +16,12 @@ import pytest
 
 from actors.storage.database import StoreError
 from actors.storage.store import FORMAT, CoordinatorStore, store_path
-from cluster.coordinator.memory import CoordinatorMemory, Operation, encode_memory, encode_operation
 from cluster.coordinator.operations import HISTORY
+from cluster.coordinator.stored_state import Operation, StoredState, encode_operation, encode_state
 from cluster.errors import KittiwakeError
 from cluster.messages import Install, Member
 
-MEMORY = CoordinatorMemory(
+MEMORY = StoredState(
     epoch=7,
     view=Install(6, [Member("matcher", 0, 3, "127.0.0.1", 4000)], b"\x00\x00" * 4096),
     wanted={"matcher": [0, 2]},
@@ -60,17 +60,17 @@ def test_a_new_one_is_empty_and_for_its_owner_alone(tmp_path: Path) -> None:
 def test_what_was_written_is_there_again(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        store.write(encode_memory(CoordinatorMemory()), operation(1))
-        store.write(encode_memory(MEMORY), operation(2))
-        store.write(encode_memory(MEMORY), operation(1, state="done"))
+        store.write(encode_state(StoredState()), operation(1))
+        store.write(encode_state(MEMORY), operation(2))
+        store.write(encode_state(MEMORY), operation(1, state="done"))
     with opened(path) as store:
         memory, history = store.read()
         assert memory is not None
-        assert encode_memory(memory) == encode_memory(MEMORY)
+        assert encode_state(memory) == encode_state(MEMORY)
         assert [(one.number, one.state) for one in history] == [(1, "done"), (2, "running")]
-        store.write(encode_memory(CoordinatorMemory(epoch=8)), None)
+        store.write(encode_state(StoredState(epoch=8)), None)
         memory, history = store.read()
-        assert memory == CoordinatorMemory(epoch=8)
+        assert memory == StoredState(epoch=8)
         assert len(history) == 2
 
 
@@ -78,22 +78,22 @@ def test_a_process_that_is_killed_leaves_what_it_wrote(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     code = (
         "import os, sys; from pathlib import Path; from actors.storage.store import CoordinatorStore\n"
-        "from cluster.coordinator.memory import *\n"
+        "from cluster.coordinator.stored_state import *\n"
         "store = CoordinatorStore(Path(sys.argv[1]))\n"
-        "for epoch in range(1, 6): store.write(encode_memory(CoordinatorMemory(epoch=epoch)), None)\n"
+        "for epoch in range(1, 6): store.write(encode_state(StoredState(epoch=epoch)), None)\n"
         "store._database.execute('BEGIN IMMEDIATE'); store._database.execute('DELETE FROM memory')\n"
         "os.kill(os.getpid(), 9)"
     )
     killed = subprocess.run([sys.executable, "-c", code, str(path)], check=False)
     assert killed.returncode == -9
     with opened(path) as store:
-        assert store.read() == (CoordinatorMemory(epoch=5), [])
+        assert store.read() == (StoredState(epoch=5), [])
 
 
 def test_a_fresh_one_knows_nothing_of_what_was(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        store.write(encode_memory(MEMORY), operation(1))
+        store.write(encode_state(MEMORY), operation(1))
     for log in ("coordinator.db-journal", "coordinator.db-wal"):
         path.with_name(log).write_bytes(b"what a crash has left")
     with opened(path, fresh=True) as store:
@@ -106,12 +106,12 @@ def test_a_fresh_one_knows_nothing_of_what_was(tmp_path: Path) -> None:
 def test_a_fresh_one_does_not_take_it_from_a_coordinator_that_runs(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        store.write(encode_memory(MEMORY), None)
+        store.write(encode_state(MEMORY), None)
         with pytest.raises(StoreError, match="locked"):
             CoordinatorStore(path, fresh=True)
-        store.write(encode_memory(CoordinatorMemory(epoch=8)), None)
+        store.write(encode_state(StoredState(epoch=8)), None)
     with opened(path) as store:
-        assert store.read() == (CoordinatorMemory(epoch=8), [])
+        assert store.read() == (StoredState(epoch=8), [])
 
 
 def test_the_history_is_bounded(tmp_path: Path) -> None:
@@ -125,7 +125,7 @@ def test_the_history_is_bounded(tmp_path: Path) -> None:
 def test_one_process_at_a_time(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        store.write(encode_memory(MEMORY), None)
+        store.write(encode_state(MEMORY), None)
         with pytest.raises(StoreError, match="locked") as caught:
             CoordinatorStore(path)
         assert str(path) in str(caught.value)
@@ -149,7 +149,7 @@ def test_a_torn_file_is_a_clear_error(keep: float, tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
         for number in range(1, 50):
-            store.write(encode_memory(MEMORY), operation(number, reason="x" * 500))
+            store.write(encode_state(MEMORY), operation(number, reason="x" * 500))
     whole = path.read_bytes()
     path.write_bytes(whole[: int(len(whole) * keep)])
     with pytest.raises(KittiwakeError) as caught, opened(path) as store:
@@ -171,7 +171,7 @@ def test_a_memory_that_is_none_is_a_clear_error(data: bytes | str, tmp_path: Pat
 def test_a_file_of_the_format_without_copies_is_read_and_upgraded(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     CoordinatorStore(path).close()
-    former = msgspec.to_builtins(CoordinatorMemory(7, wanted={"matcher": [0, 2]}), builtin_types=[bytes])[:15]
+    former = msgspec.to_builtins(StoredState(7, wanted={"matcher": [0, 2]}), builtin_types=[bytes])[:15]
     with contextlib.closing(sqlite3.connect(path)) as database, database:
         database.execute("INSERT INTO memory VALUES (0, ?)", (msgspec.msgpack.encode(former),))
         database.execute("PRAGMA user_version = 1")
@@ -201,7 +201,7 @@ def test_a_directory_that_cannot_be_is_a_clear_error(tmp_path: Path) -> None:
 def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        store.write(encode_memory(MEMORY), operation(1))
+        store.write(encode_state(MEMORY), operation(1))
         pages = store._database.execute("PRAGMA page_count").fetchone()[0]
         store._database.execute(f"PRAGMA max_page_count = {pages}")  # as a full disk is
         with pytest.raises(StoreError, match="full"):
@@ -210,7 +210,7 @@ def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:
         assert memory is not None
         assert memory.epoch == MEMORY.epoch
         assert [one.state for one in history] == ["running"]
-        store.write(encode_memory(CoordinatorMemory(epoch=1)), operation(1, state="done"))
+        store.write(encode_state(StoredState(epoch=1)), operation(1, state="done"))
 
 
 def test_lives_are_counted(tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ def text_with(*names: str) -> str:
 def started() -> UserCluster:
     """Return a cluster that has just started, and was not told who its users are."""
     cluster = UserCluster()
-    cluster.control.machine._shared.memory.users = None
+    cluster.control.machine._shared.stored.users = None
     return cluster
 
 
@@ -178,7 +178,7 @@ def with_tokens(path, issuer="i"):
 
 
 def keys_in(cluster):
-    users = cluster.control.machine._shared.memory.users
+    users = cluster.control.machine._shared.stored.users
     return decode(users.document).tokens.keys
 
 

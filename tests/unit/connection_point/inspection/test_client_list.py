@@ -5,7 +5,7 @@ import pytest
 
 from cluster.config import Config, Flow, Layers
 from cluster.connection_point.inspection.client_list import clients_listed
-from cluster.coordinator.questions import Questions
+from cluster.coordinator.queries import Queries
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, OPERATOR, Explained, ListClients, Peer
 from cluster.testing import LocalCluster
@@ -63,7 +63,7 @@ async def test_rates_are_measured_between_two_questions():
 
 def test_a_connection_point_that_cannot_be_asked_is_named():
     questions, operator, lost, there = (
-        Questions(),
+        Queries(),
         Peer(OPERATOR, 1),
         Peer(CONNECTION_POINT, 0),
         Peer(CONNECTION_POINT, 1),

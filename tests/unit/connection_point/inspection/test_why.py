@@ -16,7 +16,7 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config, Flow, Layers
 from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
 from cluster.connection_point.delivery.queue.recent import CHUNK_BYTES, FRAMES, Recent
-from cluster.coordinator.questions import ANSWER_MS, OPEN_MAX
+from cluster.coordinator.queries import ANSWER_MS, OPEN_MAX
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.messages import (
     CONNECTION_POINT,

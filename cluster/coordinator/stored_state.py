@@ -9,7 +9,7 @@ from cluster.messages import MATCHER, Definition, Install, Member, Users
 from cluster.view.assignment import Grid
 
 
-class CoordinatorMemory(msgspec.Struct, array_like=True):
+class StoredState(msgspec.Struct, array_like=True):
     """The persisted state from which the coordinator resumes after a crash."""
 
     epoch: int = 0
@@ -87,14 +87,14 @@ class Operation(msgspec.Struct):
     former_copies: int = 1
 
 
-def encode_memory(memory: CoordinatorMemory) -> bytes:
+def encode_state(stored: StoredState) -> bytes:
     """Encode the coordinator's state as MessagePack."""
-    return msgspec.msgpack.encode(memory)
+    return msgspec.msgpack.encode(stored)
 
 
-def decode_memory(data: bytes) -> CoordinatorMemory:
+def decode_state(data: bytes) -> StoredState:
     """Decode the coordinator's state. Raises msgspec.DecodeError."""
-    return msgspec.msgpack.decode(data, type=CoordinatorMemory)
+    return msgspec.msgpack.decode(data, type=StoredState)
 
 
 def encode_operation(operation: Operation) -> bytes:

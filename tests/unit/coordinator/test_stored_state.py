@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cluster.coordinator.memory import (
-    CoordinatorMemory,
+from cluster.coordinator.stored_state import (
     Operation,
     Step,
-    decode_memory,
+    StoredState,
     decode_operation,
-    encode_memory,
+    decode_state,
     encode_operation,
+    encode_state,
 )
 from cluster.coordinator.target import slots_of
 from cluster.messages import MATCHER
@@ -22,20 +22,20 @@ from tests.unit.views import member, view
 
 def test_a_memory_comes_back_with_its_view() -> None:
     one = view(7, matchers=(0, 3), access_points=(1, 2))
-    memory = CoordinatorMemory(9, one.install(), slots_of(one), "all_at_once", 4, 33, [member(MATCHER, 5, 21)])
-    again = decode_memory(encode_memory(memory))
+    memory = StoredState(9, one.install(), slots_of(one), "all_at_once", 4, 33, [member(MATCHER, 5, 21)])
+    again = decode_state(encode_state(memory))
     assert again == memory
     assert again.view is not None
     assert view_of(again.view) == one
 
 
 def test_the_first_memory_knows_nothing() -> None:
-    assert decode_memory(encode_memory(CoordinatorMemory())) == CoordinatorMemory()
-    assert CoordinatorMemory().view is None
-    first, second = CoordinatorMemory(), CoordinatorMemory()
+    assert decode_state(encode_state(StoredState())) == StoredState()
+    assert StoredState().view is None
+    first, second = StoredState(), StoredState()
     first.wanted[MATCHER] = [1]
     first.leaving.append(member(MATCHER, 1))
-    assert second == CoordinatorMemory(), "no two share what they hold"
+    assert second == StoredState(), "no two share what they hold"
 
 
 def test_an_operation_comes_back_with_its_steps_and_is_readable_json() -> None:
@@ -51,6 +51,6 @@ def test_an_operation_comes_back_with_its_steps_and_is_readable_json() -> None:
 @pytest.mark.parametrize("damaged", [b"", b"\xc1", b"\x93\x01", b'{"number":"x"}'])
 def test_what_is_damaged_is_refused(damaged: bytes) -> None:
     with pytest.raises(msgspec.DecodeError):
-        decode_memory(damaged)
+        decode_state(damaged)
     with pytest.raises(msgspec.DecodeError):
         decode_operation(damaged)

@@ -57,7 +57,7 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(slots=True)
-class Question:
+class Query:
     """An operator query that awaits replies from the connection points in `waits`; `join` merges the replies."""
 
     operator: Peer
@@ -67,11 +67,11 @@ class Question:
     answers: list[Document] = field(default_factory=list)
 
 
-class Questions:
+class Queries:
     """Tracks up to OPEN_MAX pending operator queries."""
 
     def __init__(self) -> None:
-        self._open: dict[int, Question] = {}
+        self._open: dict[int, Query] = {}
         self._asked = 0
 
     def ask(
@@ -96,7 +96,7 @@ class Questions:
             raise TargetError(f"the subscription number is {why.number}; expected 0 to {SUBSCRIPTION_MASK}")
         if not 0 <= why.sequence < 1 << 64:
             raise TargetError(f"the sequence is {why.sequence}; expected 0 to 2**64 - 1")
-        self._check_room()
+        self._check_limit()
         client: int | None
         if why.subscription is None:
             client, number = sessions.find(why.client_id), why.number
@@ -115,17 +115,17 @@ class Questions:
             if trouble is not None:
                 raise TargetError(f"{peer}, which knows the answer, cannot be asked: it is {trouble}")
         self._asked += 1
-        self._open[self._asked] = Question(operator, holders, now_ms + ANSWER_MS, _joined_facts)
-        question = Explain(self._asked, client, number, why.publisher, why.sequence)
-        return [Send(peer, question) for peer in sorted(holders)]
+        self._open[self._asked] = Query(operator, holders, now_ms + ANSWER_MS, _joined_facts)
+        query = Explain(self._asked, client, number, why.publisher, why.sequence)
+        return [Send(peer, query) for peer in sorted(holders)]
 
     def ask_for_clients(
         self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
         """Start a `clients` query. `points` maps each connection point to the reason it is unreachable, or None."""
         request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
-        question = ListClients(self._asked + 1, request.prefix, request.order, request.top)
-        return self._ask_all(operator, question, partial(_joined_clients, request), points, now_ms)
+        query = ListClients(self._asked + 1, request.prefix, request.order, request.top)
+        return self._ask_all(operator, query, partial(_joined_clients, request), points, now_ms)
 
     def ask_for_usage(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
         """Start a `usage` query. `points` maps each connection point to the reason it is unreachable, or None."""
@@ -134,21 +134,21 @@ class Questions:
     def _ask_all(
         self,
         operator: Peer,
-        question: ListClients | ListUsage,
+        query: ListClients | ListUsage,
         joined: Callable[[list[str], list[Document]], Document],
         points: Mapping[Peer, str | None],
         now_ms: int,
     ) -> list[Instruction]:
-        self._check_room()
+        self._check_limit()
         asked = {peer for peer, trouble in points.items() if trouble is None}
         join = partial(joined, [str(peer) for peer in sorted(points.keys() - asked)])
         if not asked:
             return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
-        self._asked = question.question
-        self._open[self._asked] = Question(operator, asked, now_ms + ANSWER_MS, join)
-        return [Send(peer, question) for peer in sorted(asked)]
+        self._asked = query.question
+        self._open[self._asked] = Query(operator, asked, now_ms + ANSWER_MS, join)
+        return [Send(peer, query) for peer in sorted(asked)]
 
-    def _check_room(self) -> None:
+    def _check_limit(self) -> None:
         if len(self._open) >= OPEN_MAX:
             raise TargetError(
                 f"{OPEN_MAX} questions wait for their answers already; try again in {ANSWER_MS // 1000} s"
@@ -156,29 +156,29 @@ class Questions:
 
     def answered(self, peer: Peer, message: Explained) -> list[Instruction]:
         """Collect a connection point's reply, and respond to the operator after the last. Ignore late replies."""
-        question = self._open.get(message.question)
-        if question is None or peer not in question.waits:
+        query = self._open.get(message.question)
+        if query is None or peer not in query.waits:
             return []
-        question.waits.discard(peer)
-        question.answers.append(msgspec.json.decode(message.document, type=Document))
-        if question.waits:
+        query.waits.discard(peer)
+        query.answers.append(msgspec.json.decode(message.document, type=Document))
+        if query.waits:
             return []
         del self._open[message.question]
-        return [Send(question.operator, Answer(msgspec.json.encode(question.join(question.answers)), ""))]
+        return [Send(query.operator, Answer(msgspec.json.encode(query.join(query.answers)), ""))]
 
     def tick(self, now_ms: int) -> list[Instruction]:
         """Fail the queries that have timed out."""
-        late = [number for number, question in self._open.items() if now_ms > question.deadline_ms]
+        late = [number for number, query in self._open.items() if now_ms > query.deadline_ms]
         return [self._fail(number, f"no answer within {ANSWER_MS} ms from") for number in late]
 
     def lost(self, peer: Peer) -> list[Instruction]:
         """Fail the queries that are waiting for a lost connection point."""
-        affected = [number for number, question in self._open.items() if peer in question.waits]
+        affected = [number for number, query in self._open.items() if peer in query.waits]
         return [self._fail(number, "lost while it was asked:") for number in affected]
 
     def _fail(self, number: int, reason: str) -> Instruction:
-        question = self._open.pop(number)
-        return Send(question.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(question.waits)))}"))
+        query = self._open.pop(number)
+        return Send(query.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(query.waits)))}"))
 
 
 def _joined_facts(answers: list[Document]) -> Document:
