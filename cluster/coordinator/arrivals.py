@@ -145,8 +145,8 @@ class Arrivals:
         ]
         if dead or dead_incarnations:
             if undecided:
-                self._steps.abandon("the coordinator was started anew")
-            self._recoveries.replace(dead, "it did not come again")
+                self._steps.abandon("the coordinator restarted")
+            self._recoveries.replace(dead, "a slice did not rejoin after the coordinator restarted")
             return
         # Slices outside the view also take part in an uncommitted view change, and must receive the abort.
         peers = tuple(
@@ -155,7 +155,7 @@ class Arrivals:
             if record.join is not None and not record.left and (undecided or shared.in_view(peer))
         )
         self._roster.open_to_clients(view.connection_points)
-        self._steps.resume(peers, "the coordinator was started anew")
+        self._steps.resume(peers, "the coordinator restarted")
 
     def _is_dead(self, peer: Peer, record: SliceRecord, dead_incarnations: Mapping[Peer, int]) -> bool:
         """Return whether the slot needs a replacement process. A leaving slice that did not rejoin needs none."""

@@ -43,7 +43,7 @@ class DefinitionList:
             _check_not_configured(former)
             if not replaces:
                 how = "under another permission" if former.receives != wanted.receives else f"as {former.text!r}"
-                raise RefusedError(f"{wanted.name!r} is defined already, {how}; replace or remove it", code="exists")
+                raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
@@ -58,7 +58,7 @@ class DefinitionList:
         _check_not_configured(former)
         dependents = sorted(one.name for one in self.by_name.values() if asked.name in one.of)
         if dependents:
-            reason = f"the results of {asked.name!r} are taken by {', '.join(map(repr, dependents))}; remove that first"
+            reason = f"the results of {asked.name!r} are used by {', '.join(map(repr, dependents))}; remove those first"
             raise RefusedError(reason, code="in_use")
         self.discard(asked.name)
         return [former]
@@ -72,7 +72,7 @@ class DefinitionList:
     def _asker(self, asked: Definition) -> Permission:
         permission = self._permission(asked)
         if permission is None:
-            raise RefusedError("permission: this user may not be here any more", code=NotPermittedError.code)
+            raise RefusedError("permission: this user has been disabled or removed", code=NotPermittedError.code)
         return permission
 
     def _check_limit(self, permission: Permission) -> None:
@@ -174,5 +174,5 @@ def _may_read(permission: Permission, source: Definition) -> bool:
 
 def _check_not_configured(definition: Definition) -> None:
     if definition.kind == "configured":
-        reason = f"{definition.name!r} stands in the cluster's configuration, and is changed or removed there"
+        reason = f"{definition.name!r} is defined in the cluster's configuration; change or remove it there"
         raise RefusedError(reason, code="configured")

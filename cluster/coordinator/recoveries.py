@@ -188,7 +188,7 @@ class Recoveries:
             record = shared.records[peer]
             if record.join is None and shared.now_ms - record.heard_ms > limit_ms:
                 shared.out.append(Stop(peer, record.incarnation))
-                recovery.failed(peer, f"not up in {limit_ms} ms")
+                recovery.failed(peer, f"did not start within {limit_ms} ms")
         due = recovery.due()
         if due:
             self._roster.spawn(due)

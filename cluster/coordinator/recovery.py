@@ -72,7 +72,7 @@ class Recovery:
         wait = min(self._waits.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MAX)
         self._waits[peer] = wait
         self.retries[peer] = self.now_ms + wait
-        self.troubles[peer] = f"{reason}; next try in {wait} ms"
+        self.troubles[peer] = f"{reason}; retrying in {wait} ms"
 
     def due(self) -> list[Peer]:
         """Remove and return the slices whose retry is due."""

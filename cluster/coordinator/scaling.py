@@ -47,7 +47,7 @@ class ScaleRequests:
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
         if lost:
-            raise TargetError(f"lost: {', '.join(lost)}; the cluster can change its size when they are back")
+            raise TargetError(f"lost: {', '.join(lost)}; retry scaling after the recovery")
         owners = shared.in_force.owners
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
         if shared.stored.repair is not None and _names_matchers(arguments):
@@ -118,7 +118,7 @@ class ScaleRequests:
             )
         if shared.recovery is not None:
             dead = ", ".join(map(str, sorted(shared.recovery.replaced)))
-            raise TargetError(f"lost: {dead}; the cluster can change its size when they are back")
+            raise TargetError(f"lost: {dead}; retry scaling after the recovery")
         counts = {name: value for name, value in arguments.items() if name not in ("strategy", "replace")}
         strategy = arguments.get("strategy") or shared.settings.strategy
         if strategy not in STRATEGIES:

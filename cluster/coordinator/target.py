@@ -121,7 +121,7 @@ def _take_free(layer: str, held: set[Peer], count: int) -> list[int]:
     found = list(islice((slot for slot in range(MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
     if len(found) < count:
         raise TargetError(
-            f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; try again when the slices that leave have ended"
+            f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; retry after the leaving slices have stopped"
         )
     held.update(Peer(layer, slot) for slot in found)
     return found

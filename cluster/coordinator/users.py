@@ -89,7 +89,7 @@ class UserDistribution:
         if document:
             stored.users_version += 1
         elif former is not None:
-            raise TargetError("this cluster has users, and is not opened to everybody before it is started anew")
+            raise TargetError("this cluster has users; restart it to turn authentication off")
         stored.users = Users(stored.users_version if document else 0, document)
         self._conditions.users_changed()
         shared.persist()

@@ -65,7 +65,7 @@ class SliceWatcher:
         late = self._newcomers.overdue()
         if late:
             names = ", ".join(map(str, late))
-            self._steps.abort(f"{names}: not up in {shared.settings.start_timeout_ms} ms")
+            self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
         self._steps.start_deferred()
 
@@ -120,6 +120,6 @@ class SliceWatcher:
         ]
         if silent:
             names = ", ".join(map(str, silent))
-            self._recoveries.replace(silent, f"{names} lost: nothing heard for {shared.lost_ms} ms")
+            self._recoveries.replace(silent, f"{names} lost: no heartbeat for {shared.lost_ms} ms")
         if shared.recovery is None:
             self._steps.watch()

@@ -60,7 +60,7 @@ class Pending(msgspec.Struct, gc=False):
     """The number of outstanding Delivered messages."""
 
 
-REFUSED_BEFORE = "it was refused when it was sent first"
+REFUSED_BEFORE = "it was rejected when first sent"
 
 
 @dataclass(slots=True)

@@ -61,7 +61,7 @@ async def test_the_command_line(monkeypatch):
         for words, message in (
             (("remove", "few"), "there is no condition 'few'"),
             (("show", "few"), "there is no condition 'few'"),
-            (("define", "high", "true then every 1s"), "defined already"),
+            (("define", "high", "true then every 1s"), "already defined"),
             (("define", "c", "x > 1 then when x > 2"), "needs 'per'"),
         ):
             code, output = await command(*words)

@@ -89,7 +89,7 @@ async def test_the_same_definition_keeps_its_state_and_another_needs_replace():
             await client.define("c", text)
             await client.publish({"station": "a", "x": 9})
         assert [one.attributes["n"] for one in await take(results, 2)] == [1, 2]
-        with pytest.raises(RefusedError, match="'c' is defined already, as 'x is number then show"):
+        with pytest.raises(RefusedError, match="'c' is already defined, as 'x is number then show"):
             await client.define("c", HIGH)
         await client.define("c", HIGH, replace=True)
         assert await valid(client, "c") == []
@@ -112,7 +112,7 @@ async def test_a_chain_takes_the_results_that_it_names_and_nothing_else():
         assert [(await valid(client, name))[0].attributes["n"] for name in ("alarms", "all")] == [2, 4]
         with pytest.raises(RefusedError, match="high of alarms of high"):
             await client.define("high", HIGH, of="alarms", replace=True)
-        with pytest.raises(RefusedError, match="taken by 'alarms'"):
+        with pytest.raises(RefusedError, match="used by 'alarms'"):
             await client.undefine("high")
         assert [(one.name, one.of) for one in await client.conditions()][:2] == [("alarms", ("high",)), ("all", ())]
 

@@ -445,7 +445,7 @@ def test_a_process_that_does_not_join_in_time_ends_the_operation() -> None:
     control.pass_ms(10_000)
     assert control.operation()["state"] == "running"
     control.pass_ms(50)
-    assert control.operation()["reason"] == "matcher 1: not up in 10000 ms"
+    assert control.operation()["reason"] == "matcher 1: did not start within 10000 ms"
     assert M1 not in control.running
 
 
@@ -458,7 +458,7 @@ def test_a_newcomer_that_gets_on_with_loading_is_waited_for() -> None:
         control.feed(Loads(M1, control.running[M1]))
     assert control.operation()["state"] == "running"
     control.pass_ms(10_050)
-    assert control.operation()["reason"] == "matcher 1: not up in 10000 ms"
+    assert control.operation()["reason"] == "matcher 1: did not start within 10000 ms"
 
 
 def test_a_process_whose_lanes_do_not_come_up_in_time_ends_the_operation() -> None:
@@ -467,7 +467,7 @@ def test_a_process_whose_lanes_do_not_come_up_in_time_ends_the_operation() -> No
     control.join(M1)
     control.pending.clear()  # it lives and reports, and never says Installed
     control.pass_ms(10_050)
-    assert control.operation()["reason"] == "matcher 1: not up in 10000 ms"
+    assert control.operation()["reason"] == "matcher 1: did not start within 10000 ms"
     assert M1 not in control.running
 
 
@@ -581,7 +581,7 @@ def test_a_new_life_aborts_what_was_not_decided() -> None:
         again.rejoin()
         assert again.sent(Abort) == [AP, CP, EP, M0]
         assert again.take()[-1] == Stop(M1, newcomer), "too late to hear of it: nobody knows what it holds"
-        aborted(again, "the coordinator was started anew")
+        aborted(again, "the coordinator restarted")
         again.ask("scale", matchers=2, strategy="all_at_once")
         again.settle()
         assert again.slots() == [0, 1]

@@ -257,7 +257,7 @@ def test_a_further_death_begins_it_anew(phase: str, second: Peer) -> None:
     if (phase, second) == ("start", M1):
         control.feed(Died(M1, control.running.pop(M1), "killed before it has joined"))
         control.pending.clear()
-        assert recovering(control)["troubles"] == {"matcher 1": "killed before it has joined; next try in 500 ms"}
+        assert recovering(control)["troubles"] == {"matcher 1": "killed before it has joined; retrying in 500 ms"}
     else:
         control.die(second)
     assert recovering(control)["phase"] == "start"
@@ -301,7 +301,7 @@ def test_a_start_that_fails_is_tried_again_ever_more_seldom_and_the_reason_is_sh
         while M1 not in control.running:
             control.pass_ms(50)
         waited.append(control.now_ms - began)
-        assert trouble == f"no node has room; next try in {waited[-1]} ms"
+        assert trouble == f"no node has room; retrying in {waited[-1]} ms"
         assert control.running[M1] > incarnation
     assert waited == [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000, 30_000]
     control.silent.clear()
@@ -318,7 +318,7 @@ def test_a_role_that_never_joins_is_given_up_and_started_again() -> None:
     control.pass_ms(50)
     assert Stop(M1, former) in control.said
     limit_ms = control.config.transitions.start_timeout_ms
-    assert recovering(control)["troubles"] == {"matcher 1": f"not up in {limit_ms} ms; next try in 500 ms"}
+    assert recovering(control)["troubles"] == {"matcher 1": f"did not start within {limit_ms} ms; retrying in 500 ms"}
     control.pass_ms(500)
     assert control.running[M1] > former
     control.silent.clear()
@@ -363,7 +363,7 @@ def test_others_may_die_while_one_cannot_be_started() -> None:
     fail(control, M1, "no room")
     fail_again = control.feed(SpawnFailed(M1, 6, "no room, still"))
     assert fail_again == []
-    assert recovering(control)["troubles"] == {"matcher 1": "no room; next try in 500 ms"}
+    assert recovering(control)["troubles"] == {"matcher 1": "no room; retrying in 500 ms"}
     control.die(EP)
     control.answer()
     assert recovering(control)["phase"] == "start", "all are waited for"
@@ -378,7 +378,7 @@ def test_targets_are_refused_and_told_why() -> None:
     control = served()
     control.die(M1)
     control.die(EP)
-    why = "lost: exit_point 0, matcher 1; the cluster can change its size when they are back"
+    why = "lost: exit_point 0, matcher 1; retry scaling after the recovery"
     assert control.refused("scale", matchers=3) == why
     assert control.refused("plan", matchers=3) == why
     check_over(control, M1, EP)
@@ -633,7 +633,7 @@ def test_a_cold_start_that_cannot_go_to_the_sizes_of_the_configuration_says_why(
     assert (operation["state"], operation["wanted"][MATCHER]) == ("aborted", [0, 1])
     assert operation["reason"] == (
         "the configuration asks for connection_points=1, access_points=1, matchers=1, exit_points=1, matcher_copies=1: "
-        "lost: matcher 1; the cluster can change its size when they are back"
+        "lost: matcher 1; retry scaling after the recovery"
     )
     control.die(M0)
     check_over(control, M0, recoveries=2)

@@ -82,7 +82,7 @@ def test_starts_are_tried_again_ever_more_seldom() -> None:
         recovery.failed(M1, "no room")
         (at,) = recovery.retries.values()
         waits.append(at - recovery.now_ms)
-        assert recovery.troubles == {M1: f"no room; next try in {waits[-1]} ms"}
+        assert recovery.troubles == {M1: f"no room; retrying in {waits[-1]} ms"}
         recovery.now_ms = at - 1
         assert recovery.due() == []
         recovery.failed(M1, "said again")

@@ -88,7 +88,7 @@ def test_a_change_is_on_disk_before_it_is_sent_and_counted_where_it_holds() -> N
 def test_a_cluster_with_users_is_not_opened_while_it_runs() -> None:
     control = Control(layers()).serve()
     hand(control, b"one")
-    assert "started anew" in control.refused("users", document="")
+    assert "restart it" in control.refused("users", document="")
     assert control.ask("users")["version"] == 1
 
 
