@@ -1,33 +1,37 @@
 """The coordinator decides the view, scales the cluster and replaces dead processes. In reading order:
 
-machine            the state machine: cluster states and event dispatch
-records            the state of each slice's process
-stored             the state stored on disk: view, target and operation history
-shared             the state that all components share
+    machine            the state machine: cluster states and event dispatch
+    records            the state of each slice's process
+    stored_state       the state stored on disk: view, target and operation history
+    shared             the state that all components share
 
-target             the desired slots, and the next view towards them
-transition         the phases of one view change
-recovery           the phases of one crash recovery
-phases             phase timing
+    target             the desired slots, and the next view towards them
+    transition         the phases of one view change
+    recovery           the phases of one crash recovery
+    phases             phase timing
 
-roster             starts and stops processes
-sessions, logins   track where each client is logged in and where its durable session is stored
-operations         the history of scaling operations
-waves              limits the key groups that one view change moves
-newcomers, leavers slices that are about to enter or leave the view
-steps              runs view changes until the target is reached
-scaling            the `scale`, `plan` and `abort` requests
-repairs            restores the matcher grid after a failover
-recoveries         replaces dead slices
-arrivals           handles slices that join
-watcher            detects failures and timeouts
+    roster             starts and stops processes
+    sessions           tracks where each client is logged in and where its durable session is stored
+    logins             handles the connection points' session messages
+    operations         the history of scaling operations
+    waves              limits the key groups that one view change moves
+    newcomers          starts the slices for a future view
+    leavers            migrates clients and stops the slices that leave
+    steps              runs view changes until the target is reached
+    scaling            the `scale`, `plan` and `abort` requests
+    repairs            restores the matcher grid after a failover
+    recoveries         replaces dead slices
+    arrivals           handles slices that join
+    watcher            detects failures and timeouts
 
-measures           metrics and autoscaler input
-status_document    the document behind `kittiwake status`
-attributes         queries the matchers for recently published attributes
-queries          forwards `why`, `clients` and `usage` to the connection points
-definitions        the list of conditions and its access control
-conditions         distributes and starts conditions, and expires leases
-users              distributes the user list
-requests           dispatches operator requests
+    measures           metrics and autoscaler input
+    status_document    the document behind `kittiwake status`
+    attributes         queries the matchers for recently published attributes
+    queries            forwards `why`, `clients` and `usage` to the connection points
+    definitions        the list of conditions and its access control
+    conditions         distributes and starts conditions, and expires leases
+    users              distributes the user list
+    requests           dispatches operator requests
+
+Each component receives its dependencies as constructor arguments.
 """
