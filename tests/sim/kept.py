@@ -62,7 +62,7 @@ def check_gone(world: World) -> None:
         for name, kept in {
             "names": machine.parts.client_names._names,
             "publishers with durable sessions": machine.parts.publication_intake._durable,
-            "publishers to be told of acknowledgements": machine.parts.publication_intake._untold,
+            "publishers to be told of acknowledgements": machine.parts.publication_intake._deferred,
             "durable sessions": machine.parts.resident_sessions._sessions,
             "sessions that are to come": machine.parts.session_receiver._arrivals,
             "sessions that have come": machine.parts.session_receiver._taken,
