@@ -228,7 +228,7 @@ def test_an_empty_file_of_keys_does_not_block_disabling_a_user(path, cluster, wa
     result = user("disable", "anna")
     assert result.exit_code == 0
     assert f"warning: {path}:" in result.stderr
-    assert "no JWKS" in cluster.failed
+    assert "not a JWKS" in cluster.failed
     in_force = decode(cluster.control.machine._shared.stored.users.document)
     assert (in_force.users["anna"].disabled, in_force.tokens.keys) == (True, good)
 

@@ -206,7 +206,7 @@ async def test_new_keys_are_handed_over_at_once_and_damaged_ones_never(path):
     with_tokens(path, "other")
     await until(lambda: "nobody logs in by `tokens`" in restarted.failed)
     assert keys_in(restarted) == "", "one issuer's keys are not another's"
-    with pytest.raises(ConfigError, match="no JWKS"):
+    with pytest.raises(ConfigError, match="not a JWKS"):
         UsersFile(settings(path), print).check()
     jwks.write_text(first)
     await until(lambda: not restarted.failed and keys_in(restarted) == first)
