@@ -1,41 +1,28 @@
-"""Capacity by cluster size: how many publications a second each size carries, and which layer limits it.
+"""Measure throughput for several cluster sizes, and find the layer that limits each.
 
     python -m bench.sweep --workload geofence --sizes 1-1-1-1 1-1-8-1 1-1-8x1-1 8-8-8-8 --json
 
-A size is connection points, access points, matchers and exit points. A plain third number is copies of one partition;
-`PxC` is P partitions with C copies. 64 publishers send frames of 256 publications to 16 subscribers, which share
-100,000 subscriptions. Clients are spread evenly over the connection points. The subscriptions are put straight into
-the matchers' indexes, so the cost of subscribing is not measured. There is no matched output.
+A size lists the numbers of connection points, access points, matchers and exit points. A plain third number means
+copies of one partition; `PxC` means P partitions with C copies each. By default, 64 publishers send frames of 256
+publications to 16 subscribers, which have 100,000 subscriptions in total. Clients are spread evenly over the connection
+points. Subscriptions are inserted directly into the indexes, and matched output is off.
 
-There are two methods:
+    projected  The state machines run in one process, with 1,024 publications in flight. Capacity is the inverse of
+               the busiest slice's CPU time per publication, including encoding and decoding. This is an upper bound
+               for one core per slice, without sockets.
+    processes  Each slice is a process with real sockets, without Ray. The sweep saturates the cluster and measures
+               the acknowledgement rate. With too few cores, each slice is throttled to the same share of a core, and
+               the rate is divided by that share. A result is valid only if the busiest slice used its share
+               (`saturated`). Ticks and heartbeats are not slowed down, so a small share understates capacity.
 
-    projected  The real state machines run in one process, with 1,024 publications in flight. Each slice is charged the
-               processor time of its events, including encoding and decoding. Capacity is one divided by the busiest
-               slice's time for a publication. It is a ceiling for one core a slice, without sockets.
-    processes  Each slice is a process with its real shell and sockets, without Ray. The publishers keep the cluster
-               saturated, and the rate of acknowledgements is measured. With too few cores each slice is throttled to
-               the same share of one (`bench/throttle.py`), and the rate is divided by that share. A result counts only
-               if the busiest slice has used its share (`saturated`); otherwise the machine or the load was the limit.
-               Ticks and heartbeats are not slowed down, so a small share understates capacity.
+The default method is `processes` if the machine has a core for each slice, and `projected` otherwise.
 
-The default is `processes` if the machine has a core for each slice, and `projected` otherwise.
+The rounds of all sizes are interleaved, so that background load affects them equally. The first round is a warm-up.
+After every round, the order, subscriptions and payloads of all notifications are checked against a brute-force scan.
 
-All sizes are started first. They then take turns, one round each, so that a busy minute affects them alike. The first
-round warms up; the others give the median and range. After every round each subscriber's notifications are compared
-with a brute-force scan of the filters: order, subscriptions and payloads.
+Speed-up S is relative to the first size, and p is the largest factor by which a layer has grown. Efficiency is S / p,
+and the Karp-Flatt serial fraction is (1/S - 1/p) / (1 - 1/p). For `--plot`, give several `--subscriptions`.
 
-Speed-up S is relative to the first size, and p is the greatest factor by which a layer has grown: 8 for both 1-1-8-1
-and 8-8-8-8. Efficiency is S / p, and the Karp-Flatt serial fraction is (1/S - 1/p) / (1 - 1/p). `--plot` draws figures
-7 to 12 of the E-SilboPS paper; give several `--subscriptions` for it. `--baseline DIR` measures another checkout in the
-same turns. If that checkout has no matcher copies, a plain third number is partitions.
-
-    size       the notation of sizes
-    load       filters, publications and the expected hits
-    clients    publishers and subscribers without sockets, and the check of their deliveries
-    trial      what both methods share: the configuration, filling the indexes, the result of a round
-    projected, processes  the methods
-    worker     a process for each size, which imports the broker from any checkout
-    report, plot  the table and the figures
-
-A worker's modules may use only those parts of the broker that a baseline has too.
+`--baseline DIR` also measures another checkout, so code that runs in a worker may use only APIs that both checkouts
+have. If the baseline has no matcher copies, a plain third number means partitions.
 """

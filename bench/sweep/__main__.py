@@ -43,7 +43,7 @@ def _positive(text: str) -> int:
 
 
 def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespace:
-    """Return the options, with the method and the share chosen for a machine with so many cores."""
+    """Parse the command line, and choose the default method and CPU share for the given number of cores."""
     parser = argparse.ArgumentParser(
         "python -m bench.sweep", description=bench.sweep.__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -117,7 +117,6 @@ def _cores() -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the sweep and print its results."""
     options = options_of(arguments, _cores())
     try:
         sweeps = {str(count): sweep(options, count) for count in options.subscriptions}

@@ -1,7 +1,7 @@
-"""The publishers and subscribers of a sweep, without sockets, and the check of what the subscribers received.
+"""Simulated publishers and subscribers, which also verify the delivered notifications.
 
-Clients are numbered, the subscribers first. With n subscribers, filter f is subscription f // n of subscriber f % n.
-Each publisher goes round the load's publications, beginning with a different frame.
+Clients are numbered, subscribers first. With n subscribers, filter f is subscription f // n of subscriber f % n. Each
+publisher cycles through the publications, starting at a different frame.
 """
 
 from __future__ import annotations
@@ -19,24 +19,26 @@ _RECEIVE_WINDOW = 65_536
 
 
 class SweepError(Exception):
-    """A cluster has failed or delivered wrongly, so there is no result."""
+    """The cluster failed or delivered incorrect notifications, so the sweep has no result."""
 
 
 class Load(msgspec.Struct):
-    """A workload and its oracle."""
+    """An encoded workload and its expected matches."""
 
     forms: list[bytes]
     """Each filter's encoded normal form."""
     publications: list[bytes]
     """Encoded attributes; a whole number of frames."""
     hit_publications: bytes
-    """For each hit, ascending, the index of its publication (uint32)."""
+    """The publication index of each match, in ascending order (uint32)."""
     hit_filters: bytes
-    """For each hit, the index of its filter (uint32)."""
+    """The filter index of each match (uint32)."""
 
 
 class _Expected:
-    """One subscriber's hits: for each publication of the load, `matches` of the `numbers` from `first` on."""
+    """One subscriber's expected matches. Publication i matches `matches[i]` of the `numbers`, starting at
+    `first[i]`.
+    """
 
     def __init__(self, publications: Column, numbers: Column, count: int) -> None:
         self.matches = np.bincount(publications, minlength=count)
@@ -45,14 +47,14 @@ class _Expected:
 
 
 class Clients:
-    """Makes the clients' frames, and takes the broker's."""
+    """Encodes the frames that all clients send, and decodes the broker's replies. Does no I/O."""
 
     def __init__(self, load: Load, publishers: int, subscribers: int) -> None:
         self.subscribers = range(subscribers)
         self.publishers = range(subscribers, subscribers + publishers)
         self.everyone = range(subscribers + publishers)
         self.sessions: dict[int, int] = {}
-        """By client, the number of its session, once it has logged in."""
+        """The session number of each client that has logged in."""
         self.sent = dict.fromkeys(self.publishers, 0)
         self.acknowledged = dict.fromkeys(self.publishers, 0)
         self._readers = [FrameReader(1 << 26) for _ in self.everyone]
@@ -74,16 +76,14 @@ class Clients:
 
     @property
     def notifications(self) -> int:
-        """How many have arrived."""
         return sum(self._consumed)
 
     @property
     def is_settled(self) -> bool:
-        """Whether every publication is acknowledged, and as many notifications have arrived as are due."""
+        """Whether every publication is acknowledged and the expected number of notifications has arrived."""
         return self.sent == self.acknowledged and self.notifications >= self._due
 
     def hello(self, client: int) -> bytes:
-        """Return the client's first frame."""
         return encode_frame(frames.Hello(1, str(client), 1, _RECEIVE_WINDOW))
 
     def publish(self, client: int) -> bytes:
@@ -95,7 +95,7 @@ class Clients:
         return encode_frame(frames.Publish(sent + 1, frames.ACKNOWLEDGE_MATCHED, *self._frames[at]))
 
     def receive(self, client: int, data: bytes) -> bytes:
-        """Take bytes from the broker; return the client's reply, which may be empty. Raises SweepError."""
+        """Process bytes from the broker and return the client's reply, which may be empty. Raises SweepError."""
         if not data:
             raise SweepError(f"the connection of client {client} was closed")
         pong = consumed = b""
@@ -115,7 +115,7 @@ class Clients:
         return pong + consumed
 
     def check(self) -> None:
-        """Compare what has arrived since the last check with the oracle. Raises SweepError."""
+        """Raise SweepError unless exactly the expected notifications have arrived since the last check."""
         if self.sent != self.acknowledged:
             raise SweepError("not every publication was acknowledged")
         before = np.array(list(self._checked.values()))

@@ -1,4 +1,4 @@
-"""Makes the filters and publications of a sweep, and finds their hits by brute force."""
+"""Generates the filters and publications of a sweep, and computes the expected matches by brute force."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ SEED = 1
 
 
 def make_load(workload: str, subscriptions: int, publications: int) -> Load:
-    """Return a workload with so many distinct publications."""
     made = source(workload, subscriptions, publications, SEED)
     scan = NumpyScan()
     forms = []

@@ -1,4 +1,4 @@
-"""Figures 7 to 12 of the E-SilboPS paper for a sweep, as six panels of one picture."""
+"""Plots a sweep as six panels that correspond to figures 7 to 12 of the E-SilboPS paper."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from bench.sweep.report import Results
 from bench.sweep.size import Size, parse_size
 
 Sweeps = Mapping[int, Results]
-"""By the number of subscriptions."""
+"""Results by number of subscriptions."""
 
 
 def draw(document: Mapping[str, Any], path: Path) -> None:
-    """Write the picture. Figure 8 needs sizes that differ only in their exit points."""
+    """Save the plot to `path`. The panel for figure 8 needs sizes that differ only in their exit points."""
     from matplotlib.figure import Figure
 
     sweeps = dict(sorted((int(count), one["sizes"]) for count, one in document["by_subscriptions"].items()))

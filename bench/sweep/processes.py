@@ -1,8 +1,8 @@
-"""Capacity by the clock: each slice is a process with its real shell and sockets, on a whole core or a share of one.
+"""Measures wall-clock throughput, with each slice in its own process on a whole or throttled core.
 
-This process is the load generator. It sends frames evenly, at up to twice the rate that the cluster has reached, and
-keeps FLIGHT_S of work in flight. So the busiest slice always has a queue. Sending all that the windows allow at once
-would make one large batch, on which the layers would work one after the other.
+The calling process is the load generator. It paces frames at up to twice the rate reached so far and keeps FLIGHT_S of
+work in flight, so the busiest slice always has a queue. Filling the publish windows at once would create one large
+batch, which the layers would process one after another instead of in parallel.
 """
 
 from __future__ import annotations
@@ -23,10 +23,9 @@ from typing import Any
 
 import numpy as np
 
-from actors.runtime.start import start_coordinator, start_role
-from actors.supervision.processes import leave
 from bench.common.process import run
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
+from bench.sweep.shells import leave, start_coordinator, start_role
 from bench.sweep.trial import WINDOW, Round, Trial, by_layer, configure, fill, home_of, subscriber_keys
 from bench.throttle import Throttle, processor_s
 from cluster.config import Config
@@ -35,17 +34,17 @@ from cluster.messages import MATCHER, Peer
 
 HOST = "127.0.0.1"
 FLIGHT_S = 0.1
-"""Work in flight, in seconds of a whole core."""
+"""The amount of work to keep in flight, in seconds of processing on an unthrottled core."""
 FIRST_RATE = 80_000
-"""Publications a second of whole cores that the first round expects."""
+"""The initial throughput estimate for unthrottled cores, in publications per second."""
 RAMP = 0.25
-"""The part of a round in which queues fill; it is not measured."""
+"""The initial fraction of a round that is not measured, because the queues are still filling."""
 SAMPLE_S = 0.02
 TIMEOUT_S = 300.0
 
 
 class _Supervisor:
-    """Records which slices the coordinator asks for. None is ever replaced, and nothing is stored."""
+    """A stub supervisor that only records which slices the coordinator wants to start."""
 
     def __init__(self) -> None:
         self.incarnations: dict[Peer, int] = {}
@@ -64,7 +63,7 @@ class _Supervisor:
 
 
 async def _next_order(pipe: Connection) -> Any:
-    """Return the next object from the load generator. Raises EOFError when that has ended."""
+    """Return the next message from the load generator. Raises EOFError if the generator has exited."""
     readable = asyncio.Event()
     asyncio.get_running_loop().add_reader(pipe.fileno(), readable.set)
     await readable.wait()
@@ -116,7 +115,7 @@ def _connect(address: str) -> socket.socket:
 
 
 class ProcessCluster:
-    """One size, ready for rounds. Its processes end when it is closed, or when this process dies."""
+    """A cluster of child processes, which exit when the cluster is closed or the parent dies."""
 
     def __init__(self, trial: Trial, load: Load, directory: str) -> None:
         self._trial = trial
@@ -156,7 +155,7 @@ class ProcessCluster:
 
         def child() -> None:
             for pipe in [ours, *(pipe for _, pipe in self._children)]:
-                pipe.close()  # so that each child sees its pipe end with this process
+                pipe.close()  # so that each child gets EOF when the parent exits
             try:
                 run(work(theirs))
             except (EOFError, ConnectionError, KeyboardInterrupt):
@@ -178,14 +177,14 @@ class ProcessCluster:
             samples = np.array(self._saturate())
         self._receive_until(lambda: clients.is_settled)
         clients.check()
-        # Acknowledgements come in bursts, so a slope through all samples is steadier than the difference of two.
+        # Acknowledgements arrive in bursts, so a linear fit is more stable than the difference of two samples.
         self._rate, *cores = np.polyfit(samples[:, 0], samples[:, 1:], 1)[0].tolist()
         busiest, total = by_layer({peer: 1e6 * own / self._rate for peer, own in zip(self._pids, cores, strict=True)})
         each = (clients.notifications - notifications) / (sum(clients.sent.values()) - sent)
         return Round(self._rate / share, busiest, total, each, self._partitions, self._copies)
 
     def _saturate(self) -> list[list[float]]:
-        """Publish for one round; return samples of the time, the acknowledged count and each slice's processor time."""
+        """Publish for one round. Return samples of [time, acknowledged count, CPU time of each slice...]."""
         clients, seconds = self._clients, self._trial.round_s
         before = sum(clients.acknowledged.values())
         samples: list[list[float]] = []
@@ -234,7 +233,7 @@ class ProcessCluster:
             self._receive(1.0)
 
     def close(self) -> None:
-        """End the processes, the coordinator first."""
+        """Kill the processes, the coordinator first."""
         for process, _ in self._children:
             process.kill()
             process.join()

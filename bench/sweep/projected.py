@@ -1,4 +1,4 @@
-"""Capacity from processor time: the real state machines in one process, each charged for its own work."""
+"""Projects throughput from the CPU time of each slice's state machine, with the whole cluster in one process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEP_FRAMES = 4
 
 
 class _MeteredAssembly(Assembly):
-    """An assembly whose lanes carry encoded messages, and which adds up each slice's processor time."""
+    """An in-process cluster that encodes the messages between slices and measures each slice's CPU time."""
 
     def __init__(self, config: Config, client_output: ClientOutput) -> None:
         self.used_ns: Counter[Peer] = Counter()
@@ -38,7 +38,7 @@ class _MeteredAssembly(Assembly):
         self._perform_all(peer, out)
 
     def run(self) -> None:
-        """Give each slice everything that has arrived and then Drained, as a shell does, until nothing is left."""
+        """Deliver all queued messages and then a Drained event to each slice, until the cluster is idle."""
         while self.lanes or self.touched:
             while self.lanes:
                 self.deliver(*next(iter(self.lanes)))
@@ -54,7 +54,7 @@ def _encoded(instruction: Any) -> Any:
 
 
 class ProjectedCluster:
-    """One size, ready for rounds."""
+    """An in-process cluster of one size, with its clients."""
 
     def __init__(self, trial: Trial, load: Load, directory: str) -> None:
         self._trial = trial
@@ -70,7 +70,7 @@ class ProjectedCluster:
         for peer, role in self._assembly.roles.items():
             if peer.layer == MATCHER:
                 fill(role, load.forms, subscriber_keys(clients, trial.size))
-        # Shuffled, because neighbouring publishers would always meet at the same access point.
+        # Shuffle the publishers, or consecutive ones would always use the same access point at the same time.
         self._turns = cycle(random.Random(1).sample(clients.publishers, len(clients.publishers)))
 
     def round(self) -> Round:

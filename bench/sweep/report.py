@@ -1,4 +1,4 @@
-"""Turns rounds into results, and results into a table."""
+"""Aggregates the rounds of a sweep and formats the results as a table."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from bench.sweep.trial import Round
 from cluster.messages import DATA_LAYERS
 
 SATURATED = 0.9
-"""The part of its core, or of its share of one, that the busiest slice must use for a result to count."""
+"""A result is valid only if the busiest slice used at least this fraction of its CPU share."""
 
 Results = dict[str, dict[str, Any]]
-"""By the name of a size, what the JSON has about it."""
+"""The JSON results of each cluster size, keyed by the size's name."""
 
 
 def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
@@ -49,14 +49,14 @@ def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
 
 
 def compare(results: Results, baseline: Results) -> None:
-    """Add to each size that the baseline has too the ratio of their capacities."""
+    """Add the throughput ratio `against_baseline` to each size that was also measured in the baseline."""
     for name in results.keys() & baseline.keys():
         ratio = results[name]["publications_per_second"] / baseline[name]["publications_per_second"]
         results[name]["against_baseline"] = round(ratio, 3)
 
 
 def label(method: str, share: float) -> str:
-    """Return what kind of result a method gives."""
+    """Return a caption that describes how the results were obtained."""
     if method == "projected":
         return "projected from the busiest slice's processor time: one core a slice, no sockets"
     if share < 1:

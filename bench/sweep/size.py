@@ -10,7 +10,7 @@ _SIZE = re.compile(f"{_NUMBER}-{_NUMBER}-(?:{_NUMBER}x)?{_NUMBER}-{_NUMBER}")
 
 
 class Size(NamedTuple):
-    """The slices of each layer, and the text that named them."""
+    """The number of slices in each layer. `name` is the size as written on the command line."""
 
     name: str
     connection_points: int
@@ -21,7 +21,6 @@ class Size(NamedTuple):
 
     @property
     def matchers(self) -> int:
-        """Matcher processes."""
         return self.partitions * self.copies
 
     def growth(self, smaller: Size) -> float:
@@ -35,12 +34,10 @@ class Size(NamedTuple):
 
     @property
     def slices(self) -> int:
-        """Processes of all four layers."""
         return self.connection_points + self.access_points + self.matchers + self.exit_points
 
 
 def parse_size(text: str) -> Size:
-    """Return the size that a text names. Raises ValueError."""
     found = _SIZE.fullmatch(text)
     if found is None:
         raise ValueError(f"{text!r} is not a size: write 1-1-4-1 for four matcher copies, 1-1-4x1-1 for partitions")

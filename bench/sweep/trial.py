@@ -1,4 +1,4 @@
-"""What both methods share: the settings of one size, its configuration and subscriptions, and a round's result."""
+"""Cluster setup and result types that both sweep methods use."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ _NEVER_MS = 3_600_000
 
 
 class Trial(msgspec.Struct):
-    """One size, and how it is measured."""
+    """The settings for measuring one cluster size."""
 
     size: Size
     method: str
     publishers: int
     subscribers: int
     round_publications: int
-    """The length of a projected round."""
+    """The length of a round with the `projected` method."""
     round_s: float
-    """The length of a round with processes."""
+    """The length of a round with the `processes` method."""
     share: float
-    """Of a core, for each process."""
+    """The fraction of a core that each process may use."""
 
 
 class Round(msgspec.Struct):
-    """What one round has measured."""
+    """The measurements of one round."""
 
     publications_per_second: float
     layer_us: dict[str, float]
-    """By layer, the processor time of its busiest slice for each publication of the cluster."""
+    """The CPU time of each layer's busiest slice, per publication that enters the cluster."""
     total_us: dict[str, float]
-    """The same for all slices of the layer together."""
+    """The CPU time of all slices of each layer, per publication."""
     notifications_per_publication: float
     partitions: int
     copies: int
@@ -67,7 +67,7 @@ def configure(size: Size, directory: str) -> tuple[Config, int, int]:
         "mqtt": {"enabled": False},
         "metrics": {"enabled": False},
         "flow": {"publish_window": WINDOW, "publish_first_window": WINDOW},
-        # Nobody serves the clients while other sizes have their turn, and filling an index takes seconds.
+        # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
         "timing": {"client_heartbeat_ms": _NEVER_MS, "role_lost_ms": _NEVER_MS},
     }
     return config_from(document), layers["matchers"], layers.get("matcher_copies", 1)
@@ -79,12 +79,12 @@ def home_of(client: int, size: Size) -> Peer:
 
 
 def subscriber_keys(clients: Clients, size: Size) -> list[int]:
-    """Return the cluster's key of each subscriber; all have logged in."""
+    """Return the cluster-wide client key of each subscriber. All subscribers must have logged in."""
     return [client_key(home_of(one, size).slot, clients.sessions[one]) for one in clients.subscribers]
 
 
 def fill(matcher: Role, forms: Sequence[bytes], keys: Sequence[int]) -> None:
-    """Put the subscriptions that a matcher holds into its index."""
+    """Insert the subscriptions that are assigned to this matcher directly into its index."""
     machine: Any = matcher.machine
     view, slot = machine._view, matcher.peer.slot
     holders = getattr(view, "holders", lambda subscription: (view.owner(subscription),))

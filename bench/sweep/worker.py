@@ -1,4 +1,4 @@
-"""A process for each size. It takes `bench` from this checkout and the broker from the one that is measured.
+"""Runs one cluster size in a subprocess, which imports `bench` from here and the broker from the measured checkout.
 
 The worker reads its trial and then one empty line for each round. It answers each line with a line of JSON.
 """
@@ -24,7 +24,7 @@ _START = (
 
 
 class Worker:
-    """Starts one size from a checkout. `load` is a file with the encoded Load."""
+    """The parent's handle on a worker process. `load` is the path of a file with the encoded Load."""
 
     def __init__(self, trial: Trial, checkout: Path, load: Path) -> None:
         self._name = f"{trial.size.name} of {checkout}"
@@ -40,19 +40,17 @@ class Worker:
             self._is_ready = True
 
     def round(self) -> Round:
-        """Measure a round. Raises SweepError."""
         self._request(b"")
         result = self._reply()
         assert result is not None, "a round has a result"
         return result
 
     def close(self) -> None:
-        """End the cluster and the worker."""
         self._process.communicate()
 
     def _request(self, line: bytes) -> None:
         assert self._process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # `_reply` reports it
+        with contextlib.suppress(BrokenPipeError):  # `_reply` reports a dead worker
             self._process.stdin.write(line + b"\n")
             self._process.stdin.flush()
 
@@ -66,10 +64,10 @@ class Worker:
 
 
 def serve(load_path: str) -> None:
-    """Be a worker until standard input ends."""
-    from actors.supervision.processes import prepare_process
+    """Run the worker's main loop until standard input is closed."""
     from bench.sweep.processes import ProcessCluster
     from bench.sweep.projected import ProjectedCluster
+    from bench.sweep.shells import prepare_process
     from cluster.index import warm
 
     def reply(value: Round | str | None) -> None:

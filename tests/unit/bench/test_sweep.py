@@ -139,12 +139,17 @@ def test_throttled_processes_deliver_what_the_oracle_expects(capsys):
     assert document["sizes"]["2-1-2-1"]["notifications_per_publication"] > 0
 
 
-def test_a_baseline_runs_the_broker_of_its_own_checkout(capsys, tmp_path):
+def test_a_baseline_runs_its_own_broker_even_with_the_older_module_layout(capsys, tmp_path):
     for package in ("cluster", "autoscaler"):
         (tmp_path / package).symlink_to(ROOT / package)
     (tmp_path / "actors").mkdir()
-    marked = f"__path__ = [{str(ROOT / 'actors')!r}]\nopen({str(tmp_path / 'imported')!r}, 'w').close()\n"
-    (tmp_path / "actors" / "__init__.py").write_text(marked)
+    older_layout = {
+        "__init__.py": "",
+        "start.py": "start_coordinator = start_role = None",
+        "processes.py": f"leave = None\ndef prepare_process(): open({str(tmp_path / 'imported')!r}, 'w').close()",
+    }
+    for name, source in older_layout.items():
+        (tmp_path / "actors" / name).write_text(source)
     sizes = ["--sizes", "2-2-2x1-2", "--baseline", str(tmp_path)]
     main([*SMALL, *sizes, "--method", "projected", "--publications", "2048", "--json"])
     document = json.loads(capsys.readouterr().out)
