@@ -1,9 +1,9 @@
-"""What a shared rule saves and costs, beside the same rule for each subscriber.
+"""Compare the CPU time per reading of a shared rule with that of one private rule per subscriber.
 
     python -m bench.conditions --subscribers 100 --readings 20000
 
-A whole cluster and its clients run in this process, without sockets or disks; figures are processor time a reading.
-`top` has few results, and many subscribers. `count` has a result for every reading and one subscriber: the worst case.
+The cluster and its clients run in this process, without I/O. The `top` rule has few results and many subscribers. The
+`count` rule is the worst case for sharing, with one result per reading and a single subscriber.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from cluster.testing import LocalCluster
 TOP = "no2 is number then top 10 by no2 desc within 1h"
 COUNT = "no2 is number then show max(no2) as no2, count() per station"
 LAST = 1000.0
-"""The value of the last reading, which both rules tell."""
+"""The value of the last reading. Both rules emit it, so it marks the end of the results."""
 
 
 async def read(subscription: Subscription) -> int:
-    """Read up to the last result; return its number."""
+    """Consume results until the last one, and return its sequence number."""
     while (one := await anext(subscription)).attributes["no2"] != LAST:
         pass
     return one.number
 
 
 async def measure(text: str, subscribers: int, count: int) -> tuple[float, int]:
-    """Return the microseconds of processor time for each of `count` readings, and the results of one subscriber."""
+    """Return the CPU time per reading in microseconds, and the number of results per subscriber."""
     rng = random.Random(1)
     readings = [{"station": rng.randrange(1000), "no2": 100 * rng.random()} for _ in range(count)]
     readings[-1]["no2"] = LAST
@@ -48,7 +48,6 @@ async def measure(text: str, subscribers: int, count: int) -> tuple[float, int]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Measure both rules, private and shared, and print the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--subscribers", type=int, default=100)
     parser.add_argument("--readings", type=int, default=20_000)

@@ -1,16 +1,13 @@
-"""What each rule of a subscription costs: microseconds a match, and bytes of memory a key.
+"""Measure the CPU time per match and the memory per key of each kind of subscription rule.
 
-    uv run python -m bench.folds
     uv run python -m bench.folds --matches 20000 --keys 100 --json
 
-Readings of `--keys` stations come in turn, a thousand a second by their own clock. Each rule takes the same ones; what
-is measured is `Fold.take` and `Fold.advance`, in processor time, the best of `--repeats` rounds, without decoding the
-attributes, which is measured by itself. Memory is what Python has allocated more for the fold, divided by its keys.
+Every rule processes the same readings, whose timestamps are 1 ms apart. The result is the CPU time of `Fold.take` and
+`Fold.advance` in the best of `--repeats` rounds. Attribute decoding is measured separately.
 
-`durable_us` is the same in a durable session: after every `--commit` matches the changed rows go into a real file in
-`--directory`, synced. It is processor time; `commit_ms` is how long such a commit takes by the clock, which a
-publisher waits for, and `durable_bytes` what a match writes. The baseline `plain` is a durable subscription without a
-rule, which writes each reading to its queue.
+`durable_us` is the CPU time in a durable session, which syncs the changed state to disk every `--commit` matches.
+`commit_ms` is the wall-clock time of a commit, and `durable_bytes` is the amount written per match. The baseline
+`plain` is a durable subscription without a rule, which writes every reading to its queue.
 """
 
 from __future__ import annotations
@@ -56,13 +53,12 @@ RULES = {
 }
 GAP_US = 1000
 ROUND_US = 50_000
-"""The clock of a connection point ticks this often."""
+"""The tick interval of a connection point."""
 
 Matches = list[tuple[Arrival, dict[str, Any]]]
 
 
 def readings(count: int, keys: int, seed: int) -> Matches:
-    """Return readings of stations all over a city."""
     rng = random.Random(seed)
     places = [(rng.uniform(40.3, 40.5), rng.uniform(-3.8, -3.6)) for _ in range(keys)]
     found = []
@@ -75,7 +71,7 @@ def readings(count: int, keys: int, seed: int) -> Matches:
 
 
 def fold_all(rule: str, stream: Matches) -> Fold:
-    """Return a fold that has taken the readings, its clock two seconds behind."""
+    """Feed all readings to a new fold, keeping its event-time clock two seconds behind them."""
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
     take, tick = fold.take, ROUND_US
     for arrival, attributes in stream:
@@ -88,7 +84,7 @@ def fold_all(rule: str, stream: Matches) -> Fold:
 
 
 def memory_a_key(rule: str, stream: Matches) -> int:
-    """Return the bytes that a fold keeps for each of its keys; 0 where it keeps none."""
+    """Return the bytes that a fold allocates per key, or 0 if it has no keys."""
     tracemalloc.start()
     fold = fold_all(rule, stream)
     size = tracemalloc.get_traced_memory()[0]
@@ -97,7 +93,7 @@ def memory_a_key(rule: str, stream: Matches) -> int:
 
 
 def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
-    """Fold the readings, and yield what has changed after every `count` of them."""
+    """Feed the readings to a fold, and yield its state changes after every `count` readings."""
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
     recorder = FoldRecorder(fold)
     for first in range(0, len(stream), count):
@@ -108,7 +104,7 @@ def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
 
 
 def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
-    """Yield what the queue of a durable session writes for every `count` readings."""
+    """Yield a durable session's queue write for every `count` readings."""
     for first in range(0, len(stream), count):
         entries = [
             StoredNotification((one.publisher, one.instance, one.time_us), one.sequence, bytes(4), one.payload)
@@ -118,7 +114,7 @@ def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
 
 
 def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, directory: str | None) -> dict[str, float]:
-    """Write each commit to a new file; return the figures under this name."""
+    """Write the commits to a temporary session store. Return measurements whose keys start with `name`."""
     size, waits = 0, []
     with tempfile.TemporaryDirectory(dir=directory) as folder:
         store = SessionStore(Path(folder, "sessions.db"), DeadLetters(Path(folder, "letters"), 0))
@@ -138,7 +134,6 @@ def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, direc
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark; returns the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--matches", type=int, default=100_000)
     parser.add_argument("--keys", type=int, default=1000, help="stations")

@@ -1,22 +1,20 @@
-"""A thundering herd: thousands of clients lose their connections at once, and come back at once.
+"""Measure recovery from a thundering herd: thousands of clients are disconnected and reconnect at once.
 
     uv run python -m bench.herd --clients 2000 --rounds 3 --json
 
-Every client has a subscription for itself alone. All are cut off in the same moment (their transports are aborted) and
-reconnect as the SDK does it by itself. A client is back when it has got a notification of something that it has
-published itself after the cut, which by the SDK's promise goes out only when its subscription is in force again. Then a
-stranger publishes one more thing for each client; who does not get exactly that has lost its subscription.
+Each client has its own subscription. All transports are aborted together, and the SDK reconnects automatically. A
+client has recovered when it receives a publication that it sent after the disconnect. A separate client, the stranger,
+then publishes once to each client to verify its subscription. Another client, the witness, measures latency by
+publishing to itself 100 times per second. The herd runs at idle priority, because it represents other machines.
 
-With `--tls` they connect by TLS. Meanwhile another client, the witness, publishes 100 times a second for itself alone.
-The herd stands for other machines, so its processes run only while broker and witness leave a core free.
+    back_s         time from the disconnect to recovery, over all rounds
+    attempts       mean connection attempts per recovery
+    witness_ms     the witness's latency before and during the reconnects
+    not_back       clients that did not recover within `--timeout`
+    lost, doubled  lost and duplicated publications of the stranger
+    cores          CPU load of the connection points before the first round and after the last
 
-back_s:    from the cut until clients were back, over all rounds: p50, p95, and the last one.
-attempts:  how often a client tried to connect until it was back, on average.
-witness_ms: from a publication of the witness until it came back, p50 and p99, before the first cut and from the cuts
-           until all were back.
-not_back:  clients that were not within `--timeout` seconds. lost, doubled: of the stranger's publications.
-cores:     what the connection points used in a second before the first cut, and in one after the last client was back.
-The exit status is 1 if anybody was not back, or anything was lost or doubled.
+The exit status is 1 if a client did not recover, a slice failed, or a publication was lost or duplicated.
 """
 
 from __future__ import annotations
@@ -46,13 +44,13 @@ from cluster.errors import KittiwakeError
 
 BUSY_S = 1.0
 CONNECTING = 200
-"""Clients that log in at a time at the beginning, which is no herd."""
+"""The number of concurrent logins during setup, limited so that setup is not itself a thundering herd."""
 DOUBLES_S = 0.3
 WITNESS_PER_S = 100
 
 
 class Watched:
-    """A way to a connection point that counts its uses. transport: the newest connection."""
+    """A connector that counts connection attempts and remembers the latest transport."""
 
     def __init__(self, connector: TcpConnector) -> None:
         self._connector = connector
@@ -61,20 +59,19 @@ class Watched:
         self.transport: asyncio.Transport | None = None
 
     async def __call__(self, factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
-        """Open a connection."""
         self.attempts += 1
         self.transport = await self._connector(factory)
         return self.transport
 
 
 def way_to(url: str, tls: Tls | None) -> TcpConnector:
-    """Return the way to the first host of a URL."""
+    """Return a connector for the first host in a URL."""
     host, port = parse_url(url)[0]
     return TcpConnector(host, port, tls, host)
 
 
 class HerdClient:
-    """One client of the herd. back: when its own publication of this round came; heard: numbers of the stranger's."""
+    """A client of the herd. `back` is its recovery time in this round; `heard` lists the verified rounds."""
 
     def __init__(self, url: str, number: int, tls: Tls | None) -> None:
         self.number = number
@@ -85,7 +82,6 @@ class HerdClient:
         self.client: Client = connect(client_id=f"herd-{number}", connector=self.way, connect_timeout_s=60.0)
 
     async def begin(self) -> asyncio.Task[None]:
-        """Connect and subscribe."""
         await self.client
         stream = await self.client.subscribe(f"member == {self.number}")
         return asyncio.create_task(self._read(stream))
@@ -99,14 +95,14 @@ class HerdClient:
                 self.back = time.monotonic()
 
     def cut(self, round: int) -> None:
-        """Lose the connection."""
+        """Abort the connection and start a new round."""
         self.round, self.back = round, None
         self.way.attempts = 0
         if self.way.transport is not None:
             self.way.transport.abort()
 
     async def come_back(self) -> None:
-        """Publish for oneself; it goes out when the connection and the subscription are there again."""
+        """Publish to the client's own subscription. The SDK sends this only after it has resubscribed."""
         with contextlib.suppress(KittiwakeError):
             await self.client.publish({"member": self.number, "round": self.round})
 
@@ -145,9 +141,10 @@ async def _herd(urls: list[str], ca: str | None, numbers: range, timeout_s: floa
 
 
 def herd(urls: list[str], ca: str | None, numbers: range, timeout_s: float, pipe: Connection) -> None:
-    """A process of clients. Sends None when all are there. Gets ("cut", round) and sends seconds until each was back,
-    and how often they tried; gets ("heard", number) and sends how many have not heard it, and doubles; gets None, and
-    goes. ca: the authority's certificate, for TLS.
+    """Run a process of herd clients. It sends None when they are connected, and exits when it receives None.
+
+    The command ("cut", round) returns each client's recovery time and the total connection attempts. The command
+    ("heard", round) returns the numbers of lost and duplicated publications.
     """
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     run(_herd(urls, ca, numbers, timeout_s, pipe))
@@ -181,8 +178,7 @@ async def _witness(url: str, ca: str | None, pipe: Connection) -> None:
 
 
 def witness(url: str, ca: str | None, pipe: Connection) -> None:
-    """A process of one client. Sends None when it is there; to each order the delays since the last, in milliseconds,
-    until it gets None."""
+    """Run the latency probe. It answers each request with the new latencies in milliseconds, and exits on None."""
     run(_witness(url, ca, pipe))
 
 
@@ -192,7 +188,6 @@ def _delay(found: list[float]) -> dict[str, float]:
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run a cluster and its herd; return the figures."""
     from actors.launch import launch
     from cluster.config import ClientPort, Config, Layers
 
@@ -280,7 +275,6 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if somebody was not back, or anything was lost or doubled."""
     parser = argparse.ArgumentParser(prog="bench.herd", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--clients", type=int, default=2000)
     parser.add_argument("--rounds", type=int, default=3, help="how often all are cut off")

@@ -1,11 +1,10 @@
-"""The web page's history: how fast its index fills, and what a chart costs beside a scan of the matched output.
+"""Measure how fast the web history index is built, and compare a chart query with a scan of the matched output.
 
-    uv run python -m bench.history
     uv run python -m bench.history --readings 20000 --json
 
-The output holds generated readings of 24 stations, by default as many as Madrid has in a year. The baseline answers the
-same question, a station's last seven days, with pyarrow from the output's files; both answers must be equal. While the
-index fills, a task on the same event loop measures how long it has to wait for its turn, as visitors' sockets would.
+The output contains generated readings of 24 stations, by default as many as Madrid records in a year. The baseline
+reads one station's last seven days from the output files with PyArrow, and both results must be equal. Event loop lag
+is measured while the index is being built.
 """
 
 from __future__ import annotations
@@ -34,11 +33,11 @@ from cluster.readings.limits import load_limits
 
 STATION, QUANTITY = "Airport", "no2"
 ACCEPTED_US = 4_000_000_000_000_000
-"""Later than any generated reading, so that each one's own time counts."""
+"""An acceptance time later than all generated readings, so that the index uses their own timestamps."""
 
 
 def write_output(config: Config, count: int, seed: int) -> None:
-    """Write so many readings as matched output, in segments of 100,000."""
+    """Write `count` readings as matched output, in segments of 100,000."""
     log = SlotLog(LocalDisk(config.directory / "output"), 0, Claim())
     readings = enumerate(CityGenerator(count, seed=seed))
     rows = (Row(n, 1, "city", 1, n + 1, None, ACCEPTED_US, ACCEPTED_US, one, [], []) for n, one in readings)
@@ -60,7 +59,6 @@ def scanned_week(config: Config) -> list[float]:
 
 
 async def measure(config: Config, history: History, repeats: int) -> dict[str, float]:
-    """Fill the index, ask it, and return the figures."""
     expected = scanned_week(config)
     began, began_processor = time.perf_counter(), time.process_time()
     filling, waits = asyncio.create_task(history.catch_up()), []
@@ -90,7 +88,6 @@ async def measure(config: Config, history: History, repeats: int) -> dict[str, f
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark and print its figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--readings", type=int, default=1_300_000)
     parser.add_argument("--repeats", type=int, default=21)

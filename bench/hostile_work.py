@@ -1,11 +1,9 @@
-"""How much work clients that have logged in can give a cluster, in processor time, whatever else the machine does.
+"""Measure the CPU load that malicious logged-in clients can cause.
 
     uv run python -m bench.hostile_work
 
-All machines run in this process, without sockets and users. Two of the attacks of `bench.hostile.attacks` come one
-after the
-other, each spread over SECONDS of simulated time: 20 clients ask for 50 of the costliest filters each, and 60 clients
-publish what is malformed, as much as they may. `bench.hostile` shows the same to a subscriber on a real cluster.
+All state machines run in this process, without sockets or users. Two attacks from `bench.hostile.attacks` each run for
+SECONDS of simulated time: expensive filters, and malformed publications.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ EDGE: Final = Peer(CONNECTION_POINT, 0)
 
 
 class World:
-    """The machines, driven by hand. refused: how many clients ended with each code."""
+    """An in-process cluster with a manual clock. `refused` counts the disconnected clients by error code."""
 
     def __init__(self) -> None:
         self.refused: Counter[str] = Counter()
@@ -54,7 +52,7 @@ class World:
                     pass
 
     def settle(self) -> None:
-        """Deliver until nothing moves."""
+        """Deliver messages until the cluster is idle."""
         assembly = self._assembly
         while assembly.lanes or assembly.touched:
             while assembly.lanes:
@@ -63,14 +61,13 @@ class World:
                 assembly.drain(peer)
 
     def tick(self) -> None:
-        """Let time pass."""
         self._now_ms += TICK_MS
         for peer in list(self._assembly.roles):
             self._assembly.feed(peer, Tick(self._now_ms))
         self.settle()
 
     def login(self, client_id: str) -> int:
-        """Return the connection of a new client."""
+        """Log in a new client and return its connection id."""
         connection = len(self._readers) + 1
         self._readers[connection] = FrameReader(1 << 26)
         self._assembly.feed(EDGE, ClientConnected(connection))
@@ -78,13 +75,12 @@ class World:
         return connection
 
     def say(self, connection: int, *said: frames.Frame) -> None:
-        """A client's frames arrive."""
         data = b"".join(map(encode_frame, said))
         self._assembly.feed(EDGE, ClientBytes(connection, data, 1000 * self._now_ms))
         self.settle()
 
     def publish(self, connection: int, run: list[bytes]) -> bool:
-        """Publish as much of the run as the credit allows; return whether any was acknowledged."""
+        """Publish as much of the batch as the publish window allows. Return whether that part was acknowledged."""
         run = run[: self._window[connection]]
         if not run:
             return False
@@ -95,7 +91,7 @@ class World:
 
 
 def filters(world: World) -> None:
-    """20 clients ask for 50 of the costliest filters each."""
+    """Subscribe 20 clients to 50 of the most expensive filters each."""
     texts = costly_filters()
     for place in range(20):
         client = world.login(f"costly-{place}")
@@ -105,7 +101,7 @@ def filters(world: World) -> None:
 
 
 def publications(world: World) -> None:
-    """60 clients publish four frames each, of which some have 8,000 malformed publications."""
+    """Make 60 clients publish four frames each, with up to 8,000 malformed publications per frame."""
     bad = bad_publications()
     runs = [*([one] for one in bad), bad, [b"\xc1"] * 8000, [b""] * 8000]
     for place in range(60):
@@ -119,7 +115,6 @@ def publications(world: World) -> None:
 
 
 def main() -> int:
-    """Print what each attack has taken of a core."""
     for attack in (filters, publications):
         world = World()
         begin = time.process_time()

@@ -1,26 +1,18 @@
-"""The matching engine alone: how long does a publication take, and does every engine find the same?
+"""Measure the matching time per publication, and check that all engines find the same matches.
 
     uv run python -m bench.match --workload geofence --subscriptions 100000
     uv run python -m bench.match --workload silbops --subscriptions 10000 --engine all --json
 
-Without --engine it runs `index` and `numpy` in turn and prints their ratio. Engines:
+    index  cluster.index.Index, timed from encoded publications to sorted hits
+    numpy  vectorised brute force; decoding is not timed
+    scan   brute force in plain Python
 
-    index  cluster.index.Index; timed from the publications' bytes to the sorted hits, decoding included
-    numpy  vectorised brute force (bench/common/numpy_scan.py); publications are decoded beforehand, outside the time
-    scan   the oracle, plain Python
-    all    the three of them
+Each engine gets the subscriptions one by one and is warmed up with all publications, after which the index may
+reorganise itself. The result is the median of `--repeats` runs. The exit status is 1 if the engines' checksums (the sum
+of all matching ids, modulo 2**64) differ.
 
-All return the same: the subscriptions in the order of (publication, client, subscription), and where each group of
-a publication and a client begins. Each engine gets the subscriptions one by one, a warm-up with all publications,
-then the publications in batches, `--repeats` times; the median counts. add_us is the mean time of an add,
-add_cpu_us_max the most processor time that one took. The index may tend itself between warm-up and measurement, as
-it would in idle moments. The checksum (sum over publications of the sum of matching ids, modulo 2**64) must be
-equal for all engines; if not, the exit status is 1. --dump writes subscriptions.jsonl and publications.jsonl for
-other engines.
-
-Where the index's time goes: on sgim, of which a tenth of the subscriptions match, no step takes more than a fifth. Near
-half of the walk over the index's nodes is waiting for addresses to be looked up in page tables. Pages of 2 MB (madvise)
-saved 9 to 23 % there and took 1 to 2 MB more for each of some 20 tables, so the index does without.
+On the sgim workload, page table lookups take almost half of the index's traversal time. Huge pages saved 9 to 23 %
+there, but cost 1 to 2 MB for each of about 20 tables, so the index does not use them.
 """
 
 from __future__ import annotations
@@ -46,12 +38,12 @@ from bench.common.numpy_scan import NumpyScan
 from cluster.index import DecodedBatch, Hits, Index, Scan, warm
 from cluster.language.normal import NormalForm
 
-CHUNK = 2000  # forms made at a time, so that a million of them are never in memory together
+CHUNK = 2000  # filters generated at a time, to bound memory use
 REMOVED_MAX = 20_000
 
 
 class Engine(Protocol):
-    """What all engines can do."""
+    """The interface of a matching engine."""
 
     def add(self, subscription: int, normal_form: NormalForm, client: int) -> None: ...
 
@@ -65,7 +57,6 @@ class Engine(Protocol):
 
 
 def make_engine(name: str) -> Engine:
-    """Return a new engine: index, numpy or scan."""
     if name == "index":
         return Index()
     if name == "numpy":
@@ -76,7 +67,6 @@ def make_engine(name: str) -> Engine:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark; returns the exit status."""
     options = _parser().parse_args(arguments)
     engines = {None: ["index", "numpy"], "all": ["index", "numpy", "scan"]}.get(options.engine, [options.engine])
     if options.publications is None:
@@ -111,7 +101,6 @@ def _source(options: argparse.Namespace) -> workloads.Source:
 
 
 def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
-    """Return one engine's figures."""
     engine = make_engine(name)
     if name == "index":
         warm()
@@ -122,7 +111,7 @@ def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
 
     def add_all() -> None:
         nonlocal subscription, seconds_adding, longest
-        gc.disable()  # its pauses grow with the chunk's objects, which are the benchmark's and not the engine's
+        gc.disable()  # collections would be caused by the benchmark's objects, not the engine's
         begin = time.perf_counter()
         for form in forms:
             before = time.thread_time()
@@ -160,7 +149,7 @@ def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
         gc.collect()
         begin = time.perf_counter()
         for match in matches:
-            match()  # the hits are dropped, as after sending them off
+            match()  # discard the hits, as a matcher does after sending them
         seconds.append(time.perf_counter() - begin)
     bytes_per_subscription = engine.memory_bytes() / max(1, options.subscriptions)
     return {
@@ -178,7 +167,7 @@ def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _matches(engine: Engine, batches: list[tuple[bytes, bytes]]) -> list[Callable[[], Hits]]:
-    """Return a function per batch that matches it; what an engine may have beforehand is prepared here."""
+    """Return one matching function per batch. For NumpyScan, decode the batches in advance."""
     if isinstance(engine, NumpyScan):
         decoded = [DecodedBatch(lengths, payload).publications() for lengths, payload in batches]
         return [partial(engine.match_decoded, publications) for publications in decoded]
@@ -190,7 +179,7 @@ def _match_bytes(engine: Engine, lengths: bytes, payload: bytes) -> Hits:
 
 
 def _remove(engine: Engine, options: argparse.Namespace) -> float:
-    """Return the mean microseconds of a removal, over at most 20,000 random ones."""
+    """Return the mean time to remove a random subscription, in microseconds."""
     count: int = min(options.subscriptions // 2, REMOVED_MAX)
     if count == 0:
         return 0.0

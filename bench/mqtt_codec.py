@@ -1,11 +1,10 @@
-"""How fast MQTT's packets are read and written, beside the mqtt5 package, which is compiled Rust.
+"""Compare the speed of the MQTT codec with the mqtt5 package, which is written in Rust.
 
-    uv run python -m bench.mqtt_codec
     uv run python -m bench.mqtt_codec --payload 300 --json
 
-A device's PUBLISH with QoS 1, a topic of 13 bytes and a JSON payload is read from chunks of `--chunk` packets, as a
-socket gives them, and written. Both sides take all packets of a chunk and look at topic, payload and packet identifier.
-Packets a second of processor time, the best of `--repeats` rounds; a ratio above 1 says that ours is faster.
+Both codecs encode and decode QoS 1 PUBLISH packets with a 13-byte topic and a JSON payload. Results are packets per CPU
+second in the best of `--repeats` rounds. A ratio above 1 means that Kittiwake is faster. The exit status is 1 if the
+codecs decode different values.
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ TOPIC = "home/sensor/1"
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark; returns the exit status: 1 if the two read different things."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--packets", type=int, default=200_000, help="in one round")
     parser.add_argument("--chunk", type=int, default=100, help="packets that arrive together")
@@ -46,7 +44,6 @@ def main(arguments: list[str] | None = None) -> int:
     old_chunk = encode(packet, 4) * options.chunk
 
     def rate(work: Callable[[], object]) -> int:
-        """Return packets a second."""
         best = 1e9
         for _ in range(options.repeats):
             begin = time.process_time()
@@ -74,7 +71,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def read(reader: PacketReader, chunk: bytes) -> int:
-    """Read a chunk; return a sum over the fields of its packets."""
+    """Decode a chunk of packets and return a checksum of their fields."""
     total = 0
     for one in reader.feed(chunk):
         assert type(one) is PublishPacket
@@ -83,7 +80,7 @@ def read(reader: PacketReader, chunk: bytes) -> int:
 
 
 def read_by_mqtt5(chunk: bytes) -> int:
-    """Do the same with the other package."""
+    """Decode a chunk with the mqtt5 package and return the same checksum as `read`."""
     total, at = 0, 0
     view = memoryview(chunk)
     while at < len(view):

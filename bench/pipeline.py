@@ -1,14 +1,12 @@
-"""The whole broker under load: publisher -> connection point -> access point -> matchers -> exit point -> subscribers.
+"""Measure the end-to-end throughput and latency of a cluster.
 
     uv run python -m bench.pipeline --workload geofence --subscriptions 10000 --clients 10 --rate max --seconds 10
 
-Starts a real cluster on Ray, one process that holds all subscriber connections, and one that publishes. Filters are
-dealt to the clients in turn. With a rate the load is open loop: publication i is due at start + i / rate whatever the
-broker does, and its delay counts from then; with `max` it counts from when the publisher handed it to the SDK.
+Starts a cluster on Ray, a subscriber process and a publisher process. With a fixed rate, the load is open loop and
+latency is measured from the scheduled send time. With `max`, it is measured from the call to the SDK.
 
-What arrives is compared with what the vectorised brute force (bench.match's `numpy` engine) says should: per client the
-publications, how many subscriptions match each, and the sum of their numbers. lost, doubled and out_of_order must be 0;
-if not, or if a notification names the wrong subscriptions, the exit status is 1.
+Notifications are checked against a brute-force scan, by the count and the sum of their subscription ids. The exit
+status is 1 if any notification is lost, duplicated, out of order or lists the wrong subscriptions.
 """
 
 from __future__ import annotations
@@ -39,16 +37,13 @@ from cluster import connect, parse
 from cluster.config import ClientPort, Config, Layers
 
 DISTINCT = 4000
-"""Publications made; they are sent over and over, so that the oracle has to look at each once."""
+"""The number of distinct publications. They are sent in a cycle, so the oracle matches each only once."""
 QUIET_S = 15.0
-"""Without a notification for so long, what is missing is lost."""
+"""Missing notifications count as lost once none has arrived for this long."""
 WARM_UP = 2000
 
 Expected = tuple[NDArray[np.int32], NDArray[np.int64]]
-"""Per distinct publication and client: how many subscriptions match, and the sum of their numbers."""
-
-
-# Subscribers ---------------------------------------------------------------------------------------------------
+"""The count and the sum of the matching subscription ids, indexed by distinct publication and client."""
 
 
 async def _subscribe(url: list[str], shares: list[list[str]], ca: str | None, pipe: Connection) -> None:
@@ -83,7 +78,7 @@ async def _subscribe(url: list[str], shares: list[list[str]], ca: str | None, pi
         if all(len(log[0]) >= count for log, count in zip(logs, wanted, strict=True)):
             break
         await asyncio.sleep(0.02)
-    await asyncio.sleep(0.2)  # doubles, if any, arrive as well
+    await asyncio.sleep(0.2)  # wait for possible duplicates
     dropped = sum(sum(client.dropped.values()) for client in clients)
     pipe.send([[column.tobytes() for column in log] for log in logs])
     pipe.send(dropped)
@@ -94,11 +89,8 @@ async def _subscribe(url: list[str], shares: list[list[str]], ca: str | None, pi
 
 
 def subscribers(url: list[str], shares: list[list[str]], ca: str | None, pipe: Connection) -> None:
-    """The subscribers' process. ca: the authority's certificate, for TLS."""
+    """Run the subscriber process. `ca` is the path of the CA certificate, or None without TLS."""
     run(_subscribe(url, shares, ca, pipe))
-
-
-# Publisher -----------------------------------------------------------------------------------------------------
 
 
 async def _publish(
@@ -136,7 +128,6 @@ def _timed(publications: list[dict[str, Any]], end: float, sent: array[float]) -
 async def _open_loop(
     client: Any, publications: list[dict[str, Any]], rate: float, seconds: float, begin: float, sent: array[float]
 ) -> None:
-    """Publish on schedule."""
     cycle = itertools.islice(itertools.cycle(publications), WARM_UP % len(publications), None)
     for place in range(int(rate * seconds)):
         due = begin + place / rate
@@ -156,15 +147,12 @@ def publisher(
     ca: str | None,
     pipe: Connection,
 ) -> None:
-    """The publisher's process. ca: as for `subscribers`."""
+    """Run the publisher process. A `rate` of None means as fast as possible."""
     run(_publish(url, publications, rate, seconds, ca, pipe))
 
 
-# Oracle --------------------------------------------------------------------------------------------------------
-
-
 def expected(publications: list[dict[str, Any]], filters: list[str], clients: int) -> Expected:
-    """Return what each client should get of each distinct publication, by brute force."""
+    """Compute the expected matches by brute force."""
     from bench.match import make_engine
     from cluster.index import DecodedBatch
 
@@ -186,7 +174,7 @@ def expected(publications: list[dict[str, Any]], filters: list[str], clients: in
 
 
 def judge(log: list[bytes], place: int, oracle: Expected, total: int) -> dict[str, int]:
-    """Compare what a client got with what it should have got of publications 1 to `total`."""
+    """Count the errors in one client's notifications for publications 1 to `total`."""
     counts, sums = oracle
     sequences = np.frombuffer(log[0], np.uint64).astype(np.int64)
     distinct = (np.arange(total)) % len(counts)
@@ -204,9 +192,6 @@ def judge(log: list[bytes], place: int, oracle: Expected, total: int) -> dict[st
     }
 
 
-# Measuring -----------------------------------------------------------------------------------------------------
-
-
 def usage(pid: int | None) -> tuple[float, float]:
     """Return the CPU seconds and resident megabytes of a process that has been started."""
     assert pid is not None
@@ -214,7 +199,6 @@ def usage(pid: int | None) -> tuple[float, float]:
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run one measurement, with its data in `directory`, and return its figures."""
     from actors.launch import launch
     from bench.workloads import workload
 
@@ -237,7 +221,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     context = mp.get_context("spawn")
     loop = asyncio.get_running_loop()
     async with launch(config, fresh=True) as broker:
-        # The first connection point has the publisher; subscribers are dealt over all.
+        # The publisher uses the first connection point, and subscribers are spread over all of them.
         ours, theirs = context.Pipe()
         reader = context.Process(target=subscribers, args=(broker.endpoints, shares, ca, theirs), daemon=True)
         reader.start()
@@ -306,7 +290,6 @@ def _quantile(delay: NDArray[np.float64], q: float) -> float | None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was lost, doubled, out of order or wrong."""
     parser = argparse.ArgumentParser(prog="bench.pipeline", description=__doc__.partition("\n")[0])
     parser.add_argument("--workload", default="geofence")
     parser.add_argument("--subscriptions", type=int, default=10_000, help="filters, over all clients")

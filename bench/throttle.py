@@ -1,17 +1,14 @@
-"""Gives processes a slow core each, so that a cluster larger than the machine can be measured on it.
+"""Limits processes to a fraction of a core, so that a small machine can benchmark a large cluster.
 
     with Throttle(share=0.08) as throttle:
-        throttle.limit(pids)    # again whenever slices come or go
+        throttle.limit(pids)    # call again whenever slices start or stop
 
-A controller process reads each process's processor time every PERIOD_S. It stops one that has used more than its share
-(SIGSTOP) and continues it when the debt is paid (SIGCONT). So it works on any process of the same user, unmodified and
-without privileges, and counts all its threads. Linux only.
+A controller process reads each process's CPU time every PERIOD_S, and sends SIGSTOP and SIGCONT to enforce the share.
+This needs Linux, but no privileges. All processes are resumed when the throttle is closed or its owner dies.
 
-Over a second or more a busy process gets its share to within a few percent, if the shares of all processes fit the
-machine. Latency is not that of a slow core: a process runs at full speed for some milliseconds, and then rests for
-that time divided by the share. At a share of 0.05 a rest takes 0.1 to 0.2 s; `timing.role_lost_ms` must allow for it.
-
-The controller continues every process when it is closed, and also when its owner dies.
+Over a second or more, the share is accurate to a few percent if all shares together fit the machine. Latency is not
+realistic, because a process alternates between full speed and pauses. At a share of 0.05, a pause lasts 0.1 to 0.2 s,
+and `timing.role_lost_ms` must allow for that.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ from dataclasses import dataclass
 
 PERIOD_S = 0.004
 SAVED_S = 0.1
-"""An idle process saves its share of at most so long; it makes up for the controller's coarse steps."""
+"""An idle process accumulates CPU credit for at most this long. The credit offsets the controller's coarse steps."""
 
 
 def processor_s(pid: int) -> float:
@@ -38,7 +35,7 @@ def processor_s(pid: int) -> float:
 
 @dataclass
 class Allowance:
-    """The processor time that one process may still use, in seconds; negative for a debt."""
+    """A token bucket for the CPU time of one process. The credit is negative after overuse."""
 
     share: float
     credit_s: float = 0.0
@@ -50,7 +47,7 @@ class Allowance:
 
 
 class Throttle:
-    """Limits each of some processes to `share` of a core. A share of 1 limits nothing."""
+    """Limits each of a set of processes to `share` of a core. A share of 1 disables throttling."""
 
     def __init__(self, share: float) -> None:
         if not 0 < share <= 1:
@@ -58,7 +55,7 @@ class Throttle:
         self.share = share
         self._controller: subprocess.Popen[bytes] | None = None
         if share < 1:
-            # In a session of its own, so that Ctrl-C does not end it before it has continued the processes.
+            # Use a separate session, so that Ctrl-C cannot kill the controller while processes are stopped.
             self._controller = subprocess.Popen(
                 [sys.executable, "-I", __file__, str(share)],
                 stdin=subprocess.PIPE,
@@ -95,7 +92,7 @@ class Throttle:
 
 
 class _Process:
-    """A throttled process. Signals go through a descriptor, so they never reach a later process with its number."""
+    """A throttled process. Signals are sent through a pidfd, which is safe against pid reuse."""
 
     def __init__(self, pid: int, share: float) -> None:
         self._pid = pid
@@ -109,7 +106,7 @@ class _Process:
         try:
             used_s = processor_s(self._pid)
         except OSError:
-            return  # it has ended
+            return  # the process has exited
         self._set(runs=self._allowance.may_run(elapsed_s, used_s - self._used_s))
         self._used_s = used_s
 
@@ -136,7 +133,7 @@ def _choose(processes: dict[int, _Process], pids: set[int], share: float) -> Non
 
 
 def _control(share: float) -> None:
-    """Throttle the processes that the last line of standard input names, until the input ends."""
+    """Throttle the pids listed on the latest line of standard input, until EOF."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     processes: dict[int, _Process] = {}
     before = time.monotonic()

@@ -1,14 +1,13 @@
-"""What many open maps cost the web process, and what a publisher notices of them.
+"""Measure how many open live maps affect the web process and a publisher.
 
     python -m bench.viewers --viewers 1000 --seconds 10
 
-A cluster of one slice a layer runs with its web process. Another process holds the viewers' WebSockets, on loopback.
-Each viewer asks for one of six pollutants, every third in an area, and changes its question every 30 s. This process
-publishes the made-up city, first an hour a second, then at full speed. Each reading has the moment of its publication
-as its time, so a frame's `clock` tells how old the newest value in it is when it arrives.
+Each simulated viewer queries one of six pollutants over a WebSocket, and changes its query every 30 s. A third of the
+queries are limited to an area. The publisher sends synthetic readings, first one hour of data per second and then at
+full speed. Readings carry their send time, so the `clock` field of a frame gives the latency.
 
-The baselines are the same publisher alone, and beside one SDK client that subscribes to the six pollutants and only
-counts. Last, the web process is stopped by a signal while its subscriptions stay open.
+The baselines are the publisher alone, and the publisher with one SDK subscriber. The last phase suspends the web
+process while its subscriptions stay open.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ CLOCK = re.compile(r'\{"picture":\d+,"clock":([\d.]+),"new"')
 
 
 class SimulatedViewers:
-    """Sockets that ask as browsers do. delays_s: of each update since it was last emptied."""
+    """WebSocket clients that behave like browsers and record the latency of each update."""
 
     def __init__(self) -> None:
         self.delays_s: list[float] = []
@@ -52,7 +51,7 @@ class SimulatedViewers:
         self.disconnected = 0
 
     async def view(self, websocket: aiohttp.ClientWebSocketResponse, number: int) -> None:
-        """Be one viewer until cancelled."""
+        """Run one viewer until cancelled."""
         asking = asyncio.create_task(self._ask(websocket, random.Random(number)))
         try:
             async for message in websocket:
@@ -73,7 +72,7 @@ class SimulatedViewers:
 
 
 def hold_viewers(url: str, count: int, pipe: Any) -> None:
-    """Run in a process of its own: open the sockets, then answer each True with the delays since the last one."""
+    """Run the viewer process. It answers each True on the pipe with the new latencies and the disconnect count."""
 
     async def hold() -> None:
         viewers = SimulatedViewers()
@@ -93,7 +92,7 @@ def hold_viewers(url: str, count: int, pipe: Any) -> None:
 
 
 def hold_subscriber(endpoint: str, pipe: Any) -> None:
-    """Run in a process of its own: take all readings of the six pollutants until the pipe says anything."""
+    """Run a subscriber process that consumes all readings until it receives a message on the pipe."""
 
     async def hold() -> None:
         async with connect(endpoint) as client:
@@ -121,7 +120,7 @@ async def _beside(target: Callable[..., None], *arguments: object) -> AsyncItera
 
 
 async def _publish(client: Client, seconds: float, *, paced: bool) -> dict[str, float]:
-    """Publish for so long; return the rate, or if paced how long an hour's readings took to be acknowledged."""
+    """Publish for `seconds`. Return the throughput or, if paced, the acknowledgement latency of the batches."""
     city = ({**one, "time": time.time()} for one in itertools.cycle(list(CityGenerator(24 * READINGS_AN_HOUR))))
     begun_s = time.monotonic()
     if not paced:
@@ -140,7 +139,7 @@ def _quantile_ms(seconds: list[float], share: float) -> float:
 
 
 async def measure(endpoint: str, url: str, web_pid: int, viewers: int, seconds: float) -> dict[str, dict[str, float]]:
-    """Return the figures of each phase, for a cluster and a web process that run."""
+    """Run all phases against a running cluster and web process, and return the results by phase."""
     async with aiohttp.ClientSession() as http, http.get(url):
         pass  # the web process has started when it answers
     async with connect(endpoint) as client:
@@ -186,7 +185,6 @@ async def _on_own_cluster(viewers: int, seconds: float) -> dict[str, dict[str, f
 
 
 def main() -> None:
-    """Measure as the command line says, and print the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--viewers", type=int, default=1000)
     parser.add_argument("--seconds", type=float, default=10, help="of each of the six phases")

@@ -1,16 +1,16 @@
-"""What a step of a moving subscriber costs: with unsubscribe and subscribe, with `update`, and with `set_context`.
+"""Compare three ways to move a subscriber's location: resubscribing, `update` and `set_context`.
 
     uv run python -m bench.walkers --walkers 1000 --subscriptions 100
 
-Each walker is a connection with some subscriptions for what is within 500 m, and takes steps of 50 m. `--at-once` of
-them step at a time, in turn, for `--seconds` with each method; the requests of one step are pipelined. The walkers
-begin in the middle of a long walk, so that they leave their slack as often as in the long run. For each method:
+Each walker is a client that subscribes to readings within 500 m and moves in steps of 50 m. The requests of one step
+are pipelined. Walkers start as if in the middle of a long walk, so index updates occur at their steady-state rate.
 
-steps_per_s:  of all walkers together; the clients run on the same machine.
-requests:     from the client, a step. changes: at the matchers, a step.
-cluster_ms:   processor time of all slices, a step.
-in_force_ms:  from the first request of a step to the answer to its last.
-checked:      matches of readings that are published around the walkers afterwards. wrong: those unlike brute force.
+    steps_per_s     total for all walkers
+    requests        client requests per step
+    changes         matcher index changes per step
+    cluster_ms      CPU time of all slices per step
+    in_force_ms     time from the first request of a step to its last reply
+    checked, wrong  matches compared with brute force afterwards, and mismatches; a mismatch gives exit status 1
 """
 
 from __future__ import annotations
@@ -42,21 +42,20 @@ RADIUS, STEP = 500, 50
 METRES_PER_DEGREE = 111_195
 READINGS = 200
 REPORT_S = 2.0
-"""Within this time the coordinator has the counters of all slices."""
+"""How long to wait for all slices to report their counters to the coordinator."""
 
 Place = tuple[float, float]
 Meter = Callable[[], Awaitable[tuple[int, float]]]
-"""Returns the changes at the matchers so far, and the processor seconds of all slices."""
+"""A function that returns the total number of matcher index changes and the CPU seconds of all slices."""
 
 
 def moved(place: Place, metres: float, angle: float) -> Place:
-    """Return the place at this distance and direction."""
     degrees = metres / METRES_PER_DEGREE
     return place[0] + degrees * math.sin(angle), place[1] + degrees * math.cos(angle) / math.cos(math.radians(place[0]))
 
 
 class Walker:
-    """A client with a subscription for each of `count` kinds of readings. A method returns its count of requests."""
+    """A moving client with `count` subscriptions. Each of the three update methods returns its number of requests."""
 
     def __init__(self, client: Client, count: int, seed: int, *, straight: bool) -> None:
         self.client = client
@@ -67,7 +66,7 @@ class Walker:
         self.subscriptions: list[Subscription] = []
 
     def step(self) -> None:
-        """Walk on, and tell nobody."""
+        """Move one step without notifying the broker."""
         self.place = moved(self.place, STEP, self._heading or self._rng.uniform(0, math.tau))
 
     def _filters(self, lat: object, lon: object) -> list[str]:
@@ -77,23 +76,20 @@ class Walker:
         await asyncio.gather(*map(Subscription.update, self.subscriptions, filters))
 
     async def resubscribe(self) -> int:
-        """Close all subscriptions and open new ones."""
         closing = asyncio.gather(*(one.close() for one in self.subscriptions))
         self.subscriptions = await asyncio.gather(*map(self.client.subscribe, self._filters(*self.place)))
         return len(await closing) + self._count
 
     async def update(self) -> int:
-        """Replace each filter."""
         await self._update_to(self._filters(*self.place))
         return self._count
 
     async def set_context(self) -> int:
-        """Set the place."""
         await self.client.set_context(lat=self.place[0], lon=self.place[1])
         return 1
 
     async def use_context(self) -> None:
-        """Change to filters with `$names`, filed as they would be after a long walk."""
+        """Switch to filters with context variables, and simulate a long walk to reach a typical offset in the index."""
         centre = self.place
         for _ in range(self._rng.randrange(60, 120)):
             self.step()
@@ -108,7 +104,7 @@ class Walker:
 async def walk(
     walkers: list[Walker], method: Callable[[Walker], Awaitable[int]], meter: Meter, options: argparse.Namespace
 ) -> dict[str, Any]:
-    """Let the walkers step by one method; return its figures."""
+    """Move the walkers with one update method and return the measurements."""
     resting = deque(walkers)
     delays_ms: list[float] = []
     requests: list[int] = []
@@ -137,7 +133,7 @@ async def walk(
 
 
 async def check(walkers: list[Walker]) -> dict[str, int]:
-    """Publish readings within and beyond the walkers' circles, and compare what each gets with brute force."""
+    """Publish readings around the walkers, and compare their notifications with brute force."""
     rng = random.Random(1)
     places = [
         moved(rng.choice(walkers).place, rng.uniform(0, 2 * RADIUS), rng.uniform(0, math.tau)) for _ in range(READINGS)
@@ -160,7 +156,7 @@ async def check(walkers: list[Walker]) -> dict[str, int]:
 
 
 async def compare(new_client: Callable[[], Client], meter: Meter, options: argparse.Namespace) -> dict[str, Any]:
-    """Return the figures of each method, with the same walkers on the same cluster."""
+    """Measure each update method with the same walkers on the same cluster."""
     figures = {}
     async with contextlib.AsyncExitStack() as clients:
         walkers = []
@@ -176,7 +172,6 @@ async def compare(new_client: Callable[[], Client], meter: Meter, options: argpa
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Start a cluster with one slice a layer, and compare the methods on it."""
     from actors.launch import launch
     from cluster.config import ClientPort, Config
 
@@ -193,7 +188,6 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 
 def options_of(arguments: list[str] | None) -> argparse.Namespace:
-    """Read the command line."""
     parser = argparse.ArgumentParser(prog="bench.walkers", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--walkers", type=int, default=1000)
     parser.add_argument("--subscriptions", type=int, default=10, help="of each walker")
@@ -208,7 +202,6 @@ def options_of(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if any match was wrong."""
     options = options_of(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-walkers-") as directory, contextlib.redirect_stdout(sys.stderr):
         figures = asyncio.run(measure(options, directory))

@@ -1,25 +1,18 @@
-"""Five workloads and three variants: filters and publications, reproducible by their seed.
+"""Seeded generators of filters and publications: five workloads and three variants.
 
-    opensense  readings of four pollutants by 30 sensors in Zurich; a filter takes a random reading's type and
-               value with a random operator of < <= == > >=, a fifth are time ranges (cupus-d451-2013 section 6)
-    zgair      temperature, pressure, humidity, CO, NO2 and SO2 at 13,905 positions in Zagreb on six days; the same kind
-               of filters (cupus-mcs-2015 section 6.1)
-    silbops    10 numeric and 10 string attributes, 1 to 5 constraints a filter; publications of about 10
-               attributes that each match at least one filter (e-silbops-2017 section 6)
-    sgim       lo < x < hi over eight health attributes, 2 to 10 predicates a filter (1 to 5 ranges), uniform
-               or Zipf 0.8 (sensor-cloud-2009 section 6)
-    geofence   gas, a box of 2 % of the city's side in latitude and longitude, and a threshold; people and sensors crowd
-               towards the centre
+    opensense      four pollutants from 30 sensors in Zurich. A filter compares with a random reading's value, and
+                   a fifth of the filters are time ranges (cupus-d451-2013, section 6).
+    zgair          six quantities at 13,905 positions in Zagreb, with similar filters (cupus-mcs-2015, section 6.1)
+    silbops        10 numeric and 10 string attributes, with 1 to 5 constraints per filter. Each publication has
+                   about 10 attributes and at least one match (e-silbops-2017, section 6).
+    sgim           1 to 5 ranges lo < x < hi on eight health attributes (sensor-cloud-2009, section 6)
+    geofence       a gas, a threshold and a box whose side is 2 % of the city's, concentrated in the centre
+    sgim-outside   x < lo or x > hi on one health attribute (sensor-cloud-2009, section 5.1)
+    sgim-pair      x < lo and y > hi on two related attributes (same section)
+    geofence-even  geofence with uniformly distributed locations
 
-    sgim-outside   x < lo or x > hi on one health attribute: an alarm (the second shape of sensor-cloud-2009 5.1)
-    sgim-pair      x < lo and y > hi on two values that are measured together (its third shape)
-    geofence-even  geofence with people and sensors spread evenly over the city
-
-The papers give the kinds of filter and the sizes, not the data. Where they leave a choice (how many values a string
-attribute has, how wide a range is), it is made so that a publication matches about as many subscriptions as in figures
-of other engines: opensense 930 of 10,000, zgair 1,350 of 20,000, silbops 14, geofence 20 and sgim 9,650 of 100,000.
-
-A filter is made as conditions; `text` and `form` turn them into its text and, without parsing, its normal form.
+The papers do not include their data, so free parameters are chosen to reproduce published match counts per publication:
+opensense 930 of 10,000, zgair 1,350 of 20,000, and silbops 14, geofence 20 and sgim 9,650 of 100,000.
 """
 
 from __future__ import annotations
@@ -34,9 +27,9 @@ from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf, Patter
 
 Publication = dict[str, bool | int | float | str | None]
 Condition = tuple[str, str, int | float | str, int | float | str]
-"""(attribute, operator, operand, second operand). Operators: those of the language on one operand, `between`,
-`inside` (greater than the operand and less than the second one) and `outside` (less than the operand or greater than
-the second one)."""
+"""(attribute, operator, operand, second operand). Besides the filter language's comparisons, the operator may be
+`between`, `inside` (operand < x < second) or `outside` (x < operand or x > second).
+"""
 Conditions = list[Condition]
 
 NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence", "sgim-outside", "sgim-pair", "geofence-even")
@@ -44,7 +37,7 @@ NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence", "sgim-outside", "s
 
 @dataclass
 class Workload:
-    """filters: texts, one a subscription. publications: attributes."""
+    """Filter texts and publications."""
 
     filters: list[str]
     publications: list[Publication]
@@ -52,27 +45,22 @@ class Workload:
 
 @dataclass
 class Source:
-    """A workload as it is made: first all conditions, then publications.
-
-    conditions:   gives each filter's conditions, sorted by attribute; to be used up before publications are asked for.
-    publications: makes the publications.
-    """
+    """A lazily generated workload. Exhaust `conditions` before calling `publications`."""
 
     conditions: Iterator[Conditions]
     publications: Callable[[], list[Publication]]
 
 
 def workload(name: str, subscriptions: int, publications: int, seed: int, distribution: str = "uniform") -> Workload:
-    """Return a workload's filters as texts and its publications."""
     made = source(name, subscriptions, publications, seed, distribution)
     filters = [text(conditions) for conditions in made.conditions]
     return Workload(filters, made.publications())
 
 
 def source(name: str, subscriptions: int, publications: int, seed: int, distribution: str = "uniform") -> Source:
-    """Return a workload as conditions, for when a million texts would be too many to parse.
+    """Return a workload as conditions, which avoids parsing millions of filter texts.
 
-    distribution: uniform or zipf (exponent 0.8), for sgim and its variants only. Raises ValueError for unknown names.
+    `distribution` is "uniform" or, for the sgim workloads, "zipf" (exponent 0.8). Raises ValueError for unknown names.
     """
     if name not in NAMES:
         raise ValueError(f"unknown workload {name!r}: one of {', '.join(NAMES)}")
@@ -95,10 +83,9 @@ PERMISSIONS = ("ignored", "all", "some")
 
 
 def permitted(made: Source, permission: str, seed: int) -> Source:
-    """Return a workload whose publications have a district, and whose filters are joined to a user's permission.
+    """Add a district to each publication and, like a user's permission, the condition `district == 3` to each filter.
 
-    ignored: no filter asks for the district. all: each filter is joined to `district == 3`, and all publications are of
-    that district, so that the condition is always true. some: one publication in 21 is.
+    With "all", every publication is in district 3; with "some", one in 21 is. With "ignored", filters are unchanged.
     """
     rng = random.Random(f"{seed} districts")
 
@@ -112,11 +99,7 @@ def permitted(made: Source, permission: str, seed: int) -> Source:
     return Source((sorted([*one, ("district", "==", 3, 0)]) for one in made.conditions), publications)
 
 
-# ---- conditions as text and as normal form ----
-
-
 def text(conditions: Conditions) -> str:
-    """Return the filter's text."""
     parts = []
     for attribute, operator, operand, second in conditions:
         shown = f'"{operand}"' if isinstance(operand, str) else repr(operand)
@@ -132,12 +115,12 @@ def text(conditions: Conditions) -> str:
 
 
 def form(conditions: Conditions) -> NormalForm:
-    """Return the normal form that parsing the text gives."""
+    """Return the filter's normal form without parsing its text."""
     return tuple(itertools.product(*map(_alternatives, conditions)))
 
 
 def _alternatives(condition: Condition) -> tuple[AnyAtom, ...]:
-    """Return the atoms of which one must hold."""
+    """Return the condition as a disjunction of atoms."""
     attribute, operator, operand, second = condition
     if operator in ("==", "!="):
         return (OneOf(attribute, (operand,), operator == "!="),)
@@ -161,7 +144,7 @@ def _alternatives(condition: Condition) -> tuple[AnyAtom, ...]:
 
 @dataclass(frozen=True)
 class _Data:
-    """types: name -> (share, mean, deviation, digits). spread_s: from the first to the last reading, seconds."""
+    """Parameters of a sensor data set. `types` maps a quantity to (share, mean, standard deviation, decimals)."""
 
     types: dict[str, tuple[float, float, float, int]]
     readings: int
@@ -258,7 +241,7 @@ _NUMBERS_TO = 1000
 
 
 def _word(attribute: int, value: int) -> str:
-    """Return a value of a string attribute: three letters that a tenth of the values share, then digits."""
+    """Return a string value: a three-letter prefix, shared by a tenth of the values, followed by digits."""
     return f"{'bcdfghklmn'[value % 10]}{'aeiou'[attribute % 5]}r{value:03d}"
 
 
@@ -284,7 +267,7 @@ def _silbops(filters: random.Random, rest: random.Random, subscriptions: int, co
         if draw < 0.7:
             return name, "==", word, ""
         if draw < 0.9 or selective:
-            # The prefix leaves out the last digit: ten values at most, one in a hundred of those with these letters.
+            # Omit the last digit, so that the prefix matches at most ten values.
             return name, "starts_with", word[:-1], ""
         return name, "!=", word, ""
 
@@ -323,7 +306,6 @@ def _silbops(filters: random.Random, rest: random.Random, subscriptions: int, co
 def _satisfying(
     rest: random.Random, name: str, operator: str, operand: int | float | str, second: int | float | str
 ) -> int | float | str:
-    """Return a value that satisfies a condition of silbops."""
     if isinstance(operand, str):
         if operator == "!=":
             return "none"
@@ -393,7 +375,7 @@ def _sgim(
 _GASES = ("co", "no2", "o3", "pm10", "so2")
 _SOUTH, _WEST, _SIDE_LATITUDE, _SIDE_LONGITUDE = 40.31, -3.83, 0.25, 0.33
 _BOX = 0.02
-_CROWDING = 0.126  # standard deviation of places, in sides: five times the density of an even spread where people are
+_CROWDING = 0.126  # standard deviation of locations, as a fraction of the city's side; gives five times the density
 
 
 def _geofence(filters: random.Random, rest: random.Random, subscriptions: int, count: int, *, crowded: bool) -> Source:

@@ -1,4 +1,4 @@
-"""Runs Kittiwake, or a broker to compare it with, on a port of loopback. The others are Debian's packages."""
+"""Starts Kittiwake or another broker on a loopback port. The other brokers come from Debian's packages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ACTIVEMQ = Path("/usr/share/activemq")
 
 
 class RunningBroker(NamedTuple):
-    """port: for clients. pids: the processes that publications pass, the one that has the connections first."""
+    """A broker's client port and data-path processes. The first pid is the process that accepts connections."""
 
     port: int
     pids: list[int]
@@ -42,7 +42,7 @@ def command_of(name: str, port: int = 0) -> list[str] | None:
 
 @contextlib.asynccontextmanager
 async def other_broker(name: str, directory: str) -> AsyncIterator[RunningBroker]:
-    """Run an installed broker. Raises RuntimeError if it ends at once, TimeoutError if it does not open its port."""
+    """Run an installed broker. Raises RuntimeError if it exits early, or TimeoutError if its port stays closed."""
     port = free_ports(1)
     command = command_of(name, port)
     assert command is not None, f"{name} is not installed"
@@ -69,7 +69,7 @@ async def _is_open(port: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def own_broker(directory: str, gather_ms: int) -> AsyncIterator[RunningBroker]:
-    """Run Kittiwake with one slice a layer; the port is that for MQTT."""
+    """Run Kittiwake with one slice per layer, and yield its MQTT port and pids."""
     from actors.launch import launch
     from bench.common.load import PATIENT
     from cluster.config import ClientPort, Config, Flow, MqttSettings

@@ -1,4 +1,4 @@
-"""A certificate for measurements by TLS, made anew for each."""
+"""Generates temporary certificates for TLS benchmarks."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from cluster.config import TlsFiles
 
 
 def certificates(directory: str) -> tuple[TlsFiles, str]:
-    """Make a certificate for this machine; return the settings of the port, and the authority's file."""
+    """Create a certificate for localhost. Return the server's TLS settings and the path of the CA certificate."""
     from actors.commands.certificates import (
-        new_certificates,  # half a second, which processes that make a load do not need
+        new_certificates,  # imported late to save load generators half a second
     )
 
     made = new_certificates(["localhost"])

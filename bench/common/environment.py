@@ -1,4 +1,4 @@
-"""Where a benchmark ran: machine, commit and versions, recorded beside its figures."""
+"""Describes the machine, commit and Python version for a benchmark's results."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ import time
 from pathlib import Path
 
 PIECES = 800
-"""Of about a millisecond each."""
+"""The number of work items that `pauses` times. Each takes about a millisecond."""
 
 
 def environment() -> dict[str, str | int | float]:
-    """Return the processor's name, cores, Python's version, the commit ("+" for a changed work tree), and what `pauses`
-    finds when the measurement is over."""
+    """Describe the machine and measure its scheduling jitter. A "+" after the commit marks uncommitted changes."""
     return {
         "processor": _processor(),
         "cores": os.cpu_count() or 0,
@@ -26,12 +25,10 @@ def environment() -> dict[str, str | int | float]:
 
 
 def pauses() -> dict[str, float]:
-    """Measure how much this machine interrupts a process that only calculates.
+    """Measure the scheduling jitter of a CPU-bound loop, which is a lower bound for any measured latency.
 
-    Under a hypervisor even an idle machine does, and no delay measured on it can be better than that.
-
-    pause_max_ms: what the slowest of many equal pieces of work took beyond the median. pauses: the share of the time
-    that all took beyond it. What other processes of this machine run meanwhile counts as well.
+    Times many identical work items. `pause_max_ms` is the slowest item's excess over the median, and `pauses` is the
+    total excess as a fraction of the run time. Both a hypervisor and other processes cause jitter.
     """
     took = []
     for _ in range(PIECES):

@@ -1,7 +1,4 @@
-"""What the loads of several benchmarks share: who publishes, the subscribers' process, and what it notes.
-
-All times are of the machine's monotonic clock, in seconds.
-"""
+"""Publisher and subscriber helpers for load generators. All times are in seconds of the monotonic clock."""
 
 from __future__ import annotations
 
@@ -21,22 +18,21 @@ from cluster.config import Timing
 from cluster.errors import KittiwakeError
 
 PATIENT = Timing(role_lost_ms=5_000)
-"""Of a cluster that shares its processors with the load: a role that has to wait for them is not taken for dead."""
+"""A long failure timeout, so that a slice that competes with the load generator for CPU is not declared dead."""
 QUIET_S = 15.0
-"""Without a notification for so long, what is missing is lost."""
+"""Missing notifications count as lost once none has arrived for this long."""
 LAST_S = 60.0
-"""What was asked for before the end of the load has so long to be answered."""
+"""How long to wait for outstanding acknowledgements after the load ends."""
 DOUBLES_S = 0.3
-"""After everything has come, doubles, if any, come within this time."""
+"""How long to wait for duplicates after all expected notifications have arrived."""
 
 
 def publisher_name(place: int) -> str:
-    """Return the client id of a publisher."""
     return f"publisher-{place}"
 
 
 async def connected_publishers(urls: list[str], count: int) -> list[Client]:
-    """Return the publishers, dealt over the connection points, when all have logged in."""
+    """Connect `count` publishers, distributed round-robin over the URLs."""
     clients = [connect(urls[place % len(urls)], client_id=publisher_name(place)) for place in range(count)]
     for client in clients:
         await client
@@ -45,23 +41,20 @@ async def connected_publishers(urls: list[str], count: int) -> list[Client]:
 
 @dataclass
 class Log:
-    """What one subscriber got: a row a notification, in the order of arrival.
-
-    publisher:   the publisher's place. ids: the numbers of the subscriptions that match, row after row; counts: how
-                 many.
-    redelivered: uint32, the rows that the broker has marked as perhaps delivered before.
-    """
+    """The notifications that one subscriber received, as packed columns in arrival order."""
 
     publisher: bytes
     sequence: bytes
     time: bytes
     counts: bytes
     ids: bytes
+    """The matching subscription ids of all rows, concatenated. `counts` has the number of ids in each row."""
     redelivered: bytes = b""
+    """The indexes of the rows that the broker flagged as possible duplicates."""
 
 
 class Columns:
-    """A Log while it grows."""
+    """A mutable builder for a Log."""
 
     def __init__(self) -> None:
         self.publisher = array("H")
@@ -72,12 +65,11 @@ class Columns:
         self.redelivered = array("I")
 
     def log(self) -> Log:
-        """Return what has come until now."""
         return Log(*(column.tobytes() for column in vars(self).values()))
 
 
 async def read(stream: Any, columns: Columns, publishers: int, last: list[float]) -> None:
-    """Note every notification of the stream, until it ends; last[0] becomes the time of the newest."""
+    """Record every notification of the stream in `columns`, and keep the latest arrival time in `last[0]`."""
     places = {publisher_name(place): place for place in range(publishers)}
     clock = time.monotonic
     publisher, sequence, times, counts, ids, redelivered = vars(columns).values()
@@ -139,24 +131,23 @@ def subscribers(
     quiet_s: float = QUIET_S,
     options: Mapping[str, Any] | None = None,
 ) -> None:
-    """The subscribers' process. Sends the seconds that subscribing took; gets how much must arrive, by client; sends
-    their logs, and what went wrong.
+    """Run the subscriber process, with one client for each list of filters in `shares`.
 
-    shares: the filters of each client. quiet_s: without a notification for so long nothing more is waited for.
-    options: further ones of `connect`.
+    Sends the time taken to subscribe through the pipe, receives the expected notification count of each client, and
+    then sends the logs and a list of problems. Stops waiting after `quiet_s` without a notification.
     """
     run(_subscribers(urls, shares, publishers, pipe, quiet_s, options or {}))
 
 
 def no_pauses() -> None:
-    """Turn the garbage collector off, whose pauses would be part of the delays; a load makes few cycles."""
+    """Disable the garbage collector, whose pauses would add to the measured latency."""
     gc.collect()
     gc.freeze()
     gc.disable()
 
 
 def trouble(clients: list[Client]) -> list[str]:
-    """Return in words what went wrong with these clients."""
+    """Return messages about dropped notifications and closed clients."""
     found = []
     if dropped := sum(sum(client.dropped.values()) for client in clients):
         found.append(f"{dropped} notifications dropped")
@@ -166,7 +157,6 @@ def trouble(clients: list[Client]) -> list[str]:
 
 
 async def leave(clients: list[Client], readers: list[asyncio.Task[None]]) -> None:
-    """Close the clients and what reads from them."""
     for reader in readers:
         reader.cancel()
     with contextlib.suppress(KittiwakeError):
@@ -174,9 +164,7 @@ async def leave(clients: list[Client], readers: list[asyncio.Task[None]]) -> Non
 
 
 async def account(clients: list[Client], handed: bytes, pipe: Connection) -> None:
-    """End a publisher's process: when all is acknowledged, or after LAST_S, send `handed` and what went wrong; leave
-    when told to.
-    """
+    """Wait up to LAST_S for acknowledgements, report send times and problems, and disconnect when the parent asks."""
     deadline = time.monotonic() + LAST_S
     while any(client.unacknowledged for client in clients) and time.monotonic() < deadline:
         await asyncio.sleep(0.005)

@@ -1,6 +1,6 @@
-"""From what arrived when to figures: delays, gaps, throughput, and where the phases of a view change were.
+"""Computes latency, delivery gaps, throughput and the timeline of view changes.
 
-Times are seconds of one clock; a window is (begin, end), its end not included.
+All times are in seconds of one clock. A window is the half-open interval [begin, end).
 """
 
 from __future__ import annotations
@@ -28,17 +28,15 @@ def quantiles_ms(seconds: Floats) -> dict[str, float | None]:
 
 
 def within(times: Floats, window: Window) -> NDArray[np.bool_]:
-    """Tell which times are in the window."""
     chosen: NDArray[np.bool_] = (times >= window[0]) & (times < window[1])
     return chosen
 
 
 def gaps(due: Floats, arrival: Floats) -> tuple[Floats, Floats]:
-    """Return when each time without a delivery, while one was due, began and ended.
+    """Return the start and end times of the intervals in which a notification was due but none arrived.
 
-    due, arrival: of the same notifications, all of which arrived; in any order.
-    Just before arrival k (from 0, sorted) k have arrived. If more than k were due at the arrival before it, the gap
-    began there; if not, when the next one fell due, which is entry k of the sorted due times. Either is the later.
+    `due` and `arrival` describe the same notifications, in any order. After sorting both, the gap that ends at
+    arrival[k] starts at the later of arrival[k - 1] and due[k].
     """
     ends = np.sort(arrival)
     begins = np.sort(due)
@@ -54,25 +52,25 @@ def longest_gap_ms(due: Floats, arrival: Floats, window: Window) -> float | None
 
 
 def bins(times: Floats, window: Window) -> tuple[Floats, Floats]:
-    """Return the begin of each whole bin of the window, and how many a second were in it."""
+    """Return the start time and the event rate per second of each complete bin in the window."""
     count = int((window[1] - window[0]) / BIN_S + 1e-9)
     edges: Floats = np.array(window[0] + BIN_S * np.arange(count + 1), np.float64)
     if not count:
         return edges[:0], edges[:0]
     found = np.histogram(times, edges)[0].astype(np.float64)
-    # A histogram counts its very last edge in.
+    # np.histogram includes the last edge, but a window excludes its end.
     found[-1] -= int((times == edges[-1]).sum())
     return edges[:-1], found / BIN_S
 
 
 def lowest_bin(times: Floats, window: Window) -> float | None:
-    """Return the lowest rate, a second, of all whole bins of the window."""
+    """Return the lowest event rate per second among the complete bins in the window."""
     _, rates = bins(times, window)
     return round(float(rates.min()), 1) if len(rates) else None
 
 
 def bin_quantiles(due: Floats, delay: Floats, window: Window, quantile: float) -> tuple[Floats, Floats]:
-    """Return the middle of each bin in which something was due, and that quantile of its delays."""
+    """Group notifications into bins by due time. Return each non-empty bin's midpoint and latency quantile."""
     chosen = within(due, window)
     place = ((due[chosen] - window[0]) / BIN_S).astype(np.int64)
     delays = delay[chosen]
@@ -85,7 +83,7 @@ def bin_quantiles(due: Floats, delay: Floats, window: Window, quantile: float) -
 
 @dataclass
 class Span:
-    """One phase of one view change. step: which, from 0; -1 for the start of processes before the first."""
+    """One phase of a view change. `step` numbers the changes from 0; -1 is the process startup before the first."""
 
     step: int
     phase: str
@@ -97,10 +95,10 @@ PHASES = ("prepare", "copy", "switch", "retire", "abort")
 
 
 def spans(requested: float, done: float, steps: Sequence[tuple[float, dict[str, Any]]]) -> list[Span]:
-    """Lay the phases out in time, in their order.
+    """Estimate the start and end time of each phase of a series of view changes.
 
-    steps: each view change with the time when it was first seen to be over. The coordinator tells how long each phase
-    took but not when, so the last phase is taken to end when the change was seen, or when the next one began.
+    `steps` pairs each view change with the time at which its completion was observed. The coordinator reports only
+    durations, so phases are laid out backwards from that time, or from the start of the next change if earlier.
     """
     laid: list[Span] = []
     latest = done

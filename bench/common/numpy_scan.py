@@ -1,12 +1,10 @@
-"""Brute force to compare the index with: every subscription is checked for every publication, by vector operations.
+"""A vectorised brute-force matcher: the baseline for the index, and the oracle of the benchmarks.
 
-Each attribute has up to three columns with a row for each conjunction: a low and a high bound, and the number of the
-one value that it must equal. Patterns are evaluated once for each distinct value, then spread over the rows that have
-them. What is left (kinds, negations, places, integers beyond 2**53) is checked row by row among the rows that hold.
+Each attribute has up to three columns with one row per conjunction: a low bound, a high bound and an equality value.
+Patterns are evaluated once per distinct string. Other predicates (types, negations, locations, integers beyond 2**53)
+are evaluated in Python on the remaining rows.
 
-Rows are sorted by (client, subscription), so that `flatnonzero` gives hits in their final order. Publications are
-decoded before the time is taken, and scratch arrays are used again. Adding a subscription after a match builds the
-columns anew.
+Rows are sorted by (client, subscription), so hits need no sorting. Any change rebuilds the columns at the next match.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ _REMEMBERED = 10_000
 
 @dataclass
 class _Column:
-    """One attribute. low, high: bounds, infinite for none. value: number of the value to equal, 0 for any."""
+    """The predicates on one attribute. An absent bound is infinite. `value` is an id from `numbers`, or 0 for any."""
 
     low: npt.NDArray[np.float64] | None = None
     high: npt.NDArray[np.float64] | None = None
@@ -44,7 +42,7 @@ class _Column:
 
 
 class NumpyScan:
-    """The same promises as `Index`, by vectorised brute force."""
+    """A brute-force matcher with the interface and results of `Index`."""
 
     def __init__(self) -> None:
         self._subscriptions: dict[int, tuple[int, NormalForm]] = {}
@@ -56,16 +54,14 @@ class NumpyScan:
         self._built = False
 
     def remove(self, subscription: int) -> bool:
-        """Remove a subscription; tell whether it was there."""
         self._built = False
         return self._subscriptions.pop(subscription, None) is not None
 
     def match(self, batch: DecodedBatch) -> Hits:
-        """Return which publication matches which subscription."""
         return self.match_decoded(batch.publications())
 
     def match_decoded(self, publications: list[Attributes | None]) -> Hits:
-        """Return which publication matches which subscription; None stands for a refused publication."""
+        """Match decoded publications. None represents a rejected publication and matches nothing."""
         if not self._built:
             self.build()
         found = [
@@ -89,14 +85,13 @@ class NumpyScan:
         return Hits(subscription, np.stack([publication, client[first], first], axis=1))
 
     def fold(self, units: int = 0) -> bool:
-        """Do nothing: there is no index to tend."""
+        """Do nothing: a scan needs no maintenance."""
         return False
 
     def check(self) -> None:
         """Do nothing: there is no index to check."""
 
     def memory_bytes(self) -> int:
-        """Return the bytes of the columns."""
         if not self._built:
             self.build()
         total = self._client.nbytes + self._subscription.nbytes
@@ -109,7 +104,6 @@ class NumpyScan:
         return len(self._subscriptions)
 
     def build(self) -> None:
-        """Make the columns."""
         order = sorted((client, subscription) for subscription, (client, _) in self._subscriptions.items())
         conjunctions: list[Conjunction] = []
         clients: list[int] = []
@@ -220,6 +214,6 @@ class NumpyScan:
 
 
 def _is_small(atom: Interval) -> bool:
-    """Tell whether comparing an interval's bounds as doubles is exact for every number."""
+    """Return whether the interval has bounds and they can be compared exactly as float64."""
     bounds = (atom.low, atom.high)
     return all(bound is None or -_EXACT_UP_TO < bound < _EXACT_UP_TO for bound in bounds) and bounds != (None, None)

@@ -1,12 +1,12 @@
-"""What should have been delivered, by brute force, and how what was delivered differs from it.
+"""Computes the expected deliveries by brute force and compares them with the actual ones.
 
-Subscriptions that are there all the time: their client must get every publication that one of them matches, once, in
-each publisher's order, and each notification must list exactly those that match.
+A client with permanent subscriptions must receive each matching publication exactly once, in its publisher's order, and
+each notification must list exactly the matching subscriptions.
 
-Subscriptions that come and go: one must get what it matches if that was handed to the SDK after the acknowledgement
-and matched before its end was asked for; it must not get what was matched before it was asked for, nor what was
-handed over after the acknowledgement of its end. A publication counts as matched when it, or a later one of its
-publisher, first arrived at anybody; that is an upper bound, and exact enough to leave few cases open.
+A churned (short-lived) subscription must receive a matching publication that was sent after the subscribe was
+acknowledged and matched before the unsubscribe was requested. It must not receive one that was matched before the
+subscribe was requested, or sent after the unsubscribe was acknowledged. The match time is estimated by an upper bound:
+the first arrival, at any client, of that publication or a later one from the same publisher.
 """
 
 from __future__ import annotations
@@ -28,15 +28,14 @@ Floats = NDArray[np.float64]
 
 EXAMPLES = 10
 PART = 250
-"""Publications that are matched at a time."""
+"""The number of publications that the oracle matches in one batch."""
 
 
 @dataclass
 class Expected:
-    """Which subscriptions match which distinct publication.
+    """The subscriptions that match each distinct publication, per client.
 
-    starts: cell (publication, client) is place publication * clients + client; its ids are ids[starts[place] :
-            starts[place + 1]], ascending. An id is the client's own number.
+    With i = publication * clients + client, the client's matching ids are ids[starts[i] : starts[i + 1]], ascending.
     """
 
     clients: int
@@ -50,9 +49,9 @@ class Expected:
 
 
 def notifications_due(counts: np.ndarray[Any, Any], published: int) -> list[int]:
-    """Return how many notifications each client must get, when the distinct publications are published in turn.
+    """Return each client's expected notification count after `published` publications, sent in a cycle.
 
-    counts: how many subscriptions match, by distinct publication and client. published: publications in all.
+    `counts[publication, client]` is the number of matching subscriptions.
     """
     repeats = np.bincount(np.arange(published) % len(counts), minlength=len(counts))
     wanted: list[int] = ((counts > 0) * repeats[:, None]).sum(axis=0).tolist()
@@ -60,7 +59,7 @@ def notifications_due(counts: np.ndarray[Any, Any], published: int) -> list[int]
 
 
 def expect(publications: Sequence[dict[str, Any]], forms: Sequence[NormalForm], clients: int) -> Expected:
-    """Return what matches, when the filters are dealt to the clients in turn and numbered from 0 in each."""
+    """Compute the expected matches. Filters are assigned to clients round-robin and numbered from 0 per client."""
     from bench.common.numpy_scan import NumpyScan
     from cluster.index import DecodedBatch
 
@@ -81,7 +80,7 @@ def expect(publications: Sequence[dict[str, Any]], forms: Sequence[NormalForm], 
 
 @dataclass
 class Arrived:
-    """A log with the publications' numbers. Rows in the order of arrival; ids as in `Log`."""
+    """A decoded `Log`. `number` is each publication's position in the combined sequence of all publishers."""
 
     number: Integers
     publisher: Integers
@@ -91,7 +90,7 @@ class Arrived:
 
 
 def arrived(log: Log, publishers: int) -> Arrived:
-    """Return the log as columns. A notification of an unknown publisher has number -1."""
+    """Decode a log. A notification from an unknown publisher gets the number -1."""
     publisher = np.frombuffer(log.publisher, np.uint16).astype(np.int64)
     sequence = np.frombuffer(log.sequence, np.uint64).astype(np.int64)
     number = np.where(publisher < publishers, (sequence - 1) * publishers + publisher, -1)
@@ -101,7 +100,7 @@ def arrived(log: Log, publishers: int) -> Arrived:
 
 
 def misordered(rows: Arrived) -> int:
-    """Return how many notifications came after a later one of the same publisher; a double is not out of order."""
+    """Count the notifications that arrived after a later one from the same publisher."""
     count = 0
     for publisher in np.flatnonzero(np.bincount(rows.publisher)):
         numbers = rows.number[rows.publisher == publisher]
@@ -110,56 +109,52 @@ def misordered(rows: Arrived) -> int:
 
 
 def times_of(number: Integers, first: int, last: int) -> Integers:
-    """Return how often each of the publications first to last - 1 is among these: a table, as there may be millions."""
+    """Count how often each publication in range(first, last) occurs in `number`."""
     return np.bincount(number[(number >= first) & (number < last)] - first, minlength=last - first)
 
 
 def due_for(client: int, expected: Expected, first: int, last: int) -> NDArray[np.bool_]:
-    """Tell of each of the publications first to last - 1 whether the client must get it."""
+    """Return a mask of the publications in range(first, last) that the client must receive."""
     distinct = len(expected.counts)
     return np.resize(np.roll(expected.counts[:, client] > 0, -(first % distinct)), last - first)
 
 
 def missing_of(times: Integers, client: int, expected: Expected, first: int) -> Integers:
-    """Return the publications that the client had to get and did not. times: how often each came, from `first` on."""
+    """Return the expected publications that never arrived. `times[i]` is the arrival count of `first + i`."""
     return first + np.flatnonzero(due_for(client, expected, first, first + len(times)) & (times == 0))
 
 
 @dataclass
 class Verdict:
-    """How many notifications were wrong, and how. differences: they list the wrong subscriptions, or none was due.
-
-    required: of churned subscriptions, those that had to arrive: the size of that part of the check.
-    examples: the first of each kind of difference, in words.
-    """
+    """Counts of delivery errors, with a few example messages."""
 
     lost: int = 0
     doubled: int = 0
     out_of_order: int = 0
     differences: int = 0
+    """Notifications that were unexpected or listed the wrong subscriptions."""
     required: int = 0
+    """The number of deliveries that churned subscriptions had to receive. This is not an error count."""
     examples: list[str] = field(default_factory=list, compare=False)
 
     def add(self, other: Verdict) -> None:
-        """Count the other's as well."""
         for name, value in vars(other).items():
             setattr(self, name, getattr(self, name) + value)
 
     def note(self, example: str) -> None:
-        """Keep an example, if there are not many."""
         if len(self.examples) < EXAMPLES:
             self.examples.append(example)
 
 
 def judge(rows: Arrived, client: int, expected: Expected, first: int, last: int) -> Verdict:
-    """Compare what a client got of publications first to last - 1 with what it should have got."""
+    """Check a client's notifications for the publications in range(first, last)."""
     rows = _between(rows, first, last)
     cells = len(expected.starts) - 1
     distinct = cells // expected.clients
     times = times_of(rows.number, first, last)
     cell = (rows.number % distinct) * expected.clients + client
     differs = rows.counts != np.diff(expected.starts)[cell]
-    # Those that list as many as they should: are they the same?
+    # Where the number of subscription ids is correct, compare the ids themselves.
     row = np.repeat(np.arange(len(rows.number)), rows.counts)
     offset = np.arange(len(row)) - np.repeat(np.cumsum(rows.counts) - rows.counts, rows.counts)
     same = ~differs[row]
@@ -180,14 +175,13 @@ def judge(rows: Arrived, client: int, expected: Expected, first: int, last: int)
 
 
 def _between(rows: Arrived, first: int, last: int) -> Arrived:
-    """Return the rows of these publications."""
     chosen = (rows.number >= first) & (rows.number < last)
     kept = np.repeat(chosen, rows.counts)
     return Arrived(rows.number[chosen], rows.publisher[chosen], rows.time[chosen], rows.counts[chosen], rows.ids[kept])
 
 
 def strangers(rows: Arrived, total: int, ids: Integers) -> int:
-    """Return how many notifications are of publications that were never made, or list ids that are none of `ids`."""
+    """Count the notifications that refer to an unknown publication or to a subscription that is not in `ids`."""
     unknown = (rows.number < 0) | (rows.number >= total)
     row = np.repeat(np.arange(len(rows.number)), rows.counts)
     unknown[row[~np.isin(rows.ids, ids)]] = True
@@ -195,7 +189,7 @@ def strangers(rows: Arrived, total: int, ids: Integers) -> int:
 
 
 def matched_by(logs: Sequence[Arrived], total: int, publishers: int) -> Floats:
-    """Return a time by which each publication was matched for certain; infinite where nothing tells."""
+    """Return an upper bound on the time at which each publication was matched, or infinity if there is none."""
     first = np.full(total, np.inf)
     for rows in logs:
         known = (rows.number >= 0) & (rows.number < total)
@@ -208,7 +202,7 @@ def matched_by(logs: Sequence[Arrived], total: int, publishers: int) -> Floats:
 
 @dataclass
 class Churned:
-    """The churned subscriptions as columns; see `ChurnLog`."""
+    """A `ChurnLog` decoded into arrays."""
 
     client: Integers
     filter: Integers
@@ -221,7 +215,6 @@ class Churned:
 
 
 def churned(churn: ChurnLog) -> Churned:
-    """Return the churned subscriptions as columns."""
     return Churned(
         np.frombuffer(churn.client, np.uint16).astype(np.int64),
         np.frombuffer(churn.filter, np.uint32).astype(np.int64),
@@ -240,11 +233,15 @@ def judge_churned(
     matched: Floats,
     window: tuple[float, float] = (-np.inf, np.inf),
 ) -> Verdict:
-    """Compare what the churned subscriptions got with what they had to get and must not get.
+    """Check that the churned subscriptions received all required notifications and no forbidden ones.
 
-    logs:    by client. matches: the distinct publications that each filter matches, ascending.
-    handed:  when each publication was handed to the SDK, ascending. matched: by when it was matched for certain.
-    window:  only subscriptions asked for in it are looked at, and doubles and order of publications handed over in it.
+    Args:
+        logs: The notifications of each client.
+        matches: The distinct publications that each filter matches, ascending.
+        handed: The time at which each publication was passed to the SDK, ascending.
+        matched: An upper bound on the time at which each publication was matched.
+        window: Check only subscriptions requested in this period, and the order and duplicates only of
+            publications sent in it.
     """
     verdict = Verdict()
     first, last = (int(place) for place in np.searchsorted(handed, window))
@@ -282,7 +279,7 @@ def judge_churned(
 def _story(
     churn: Churned, place: int, number: int, handed: Floats, matched: Floats, missing: bool, matches: bool
 ) -> str:
-    """Tell in words what a churned subscription did not get, or should not have got."""
+    """Describe a missing or forbidden notification of a churned subscription."""
     times = ", ".join(
         f"{name} {getattr(churn, name)[place]:.6f}" for name in ("due", "asked", "acked", "closing", "closed")
     )
@@ -294,7 +291,7 @@ def _story(
 
 
 def _occurrences(own: Integers, distinct: int, first: int, last: int) -> Integers:
-    """Return the publications from first to last - 1 that are a repetition of one in `own`."""
+    """Return the publications in range(first, last) that repeat one of the distinct publications in `own`."""
     if first >= last or not len(own):
         return np.zeros(0, np.int64)
     rounds = np.arange(first // distinct, (last - 1) // distinct + 1) * distinct

@@ -1,4 +1,4 @@
-"""How a benchmark prints its figures."""
+"""Prints benchmark results."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 
 def show(figures: Mapping[str, object], *, as_json: bool) -> None:
-    """Print one JSON object, or a line for each figure."""
+    """Print the results as one JSON object, or one per line."""
     if as_json:
         print(json.dumps(figures))
         return

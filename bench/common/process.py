@@ -1,4 +1,4 @@
-"""What the load generators share: their loop, a precise wait, and how much a process uses."""
+"""Helpers for benchmark processes: the event loop, precise sleeps, resource usage and free ports."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine on the loop that the roles run on."""
+    """Run a coroutine on uvloop, as the broker does."""
     import uvloop
 
     return uvloop.run(work)
 
 
 async def wait_until(due: float) -> None:
-    """Return at a time of the monotonic clock, in seconds; the loop has a turn every half millisecond meanwhile.
+    """Wait until the monotonic time `due`, yielding to the event loop every 0.5 ms.
 
-    A blocking sleep is precise to 0.1 ms where an event loop's timer has 1 ms.
+    Uses blocking sleeps, which are accurate to 0.1 ms; event loop timers are accurate only to 1 ms.
     """
     while (wait := due - time.monotonic()) > 0:
         time.sleep(min(wait, 0.0005))
@@ -34,30 +34,28 @@ async def wait_until(due: float) -> None:
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor seconds that a process has used."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
 
 def busy_s() -> float:
-    """Return the seconds that all processors of the machine together have worked."""
+    """Return the total busy time of all CPUs since boot."""
     user, nice, system, _, _, interrupts, soft = Path("/proc/stat").read_text().splitlines()[0].split()[1:8]
     return sum(map(int, (user, nice, system, interrupts, soft))) / _TICKS_PER_S
 
 
 def rss_mb(pid: int) -> float:
-    """Return a process's resident megabytes."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE / 1e6
 
 
 def started_at(pid: int) -> str | None:
-    """Return what tells this process from a later one with its number; None if it is gone or a zombie."""
+    """Return a process's start time, which detects pid reuse, or None if the process has exited."""
     fields = _stat(pid)
     return None if not fields or fields[0] in ("Z", "X") else fields[19]
 
 
 def is_stopped(pid: int) -> bool:
-    """Tell whether a signal has stopped the process."""
+    """Return whether a signal has stopped the process."""
     return _stat(pid)[:1] == ["T"]
 
 
@@ -69,7 +67,7 @@ def _stat(pid: int) -> list[str]:
 
 
 def is_actor(pid: int) -> bool:
-    """Tell whether the process plays an actor of Ray on this machine."""
+    """Return whether the process is a Ray actor."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes().startswith(b"ray::")
     except OSError:
@@ -77,9 +75,9 @@ def is_actor(pid: int) -> bool:
 
 
 def free_ports(count: int) -> int:
-    """Return the first of `count` neighbouring ports of loopback that are free at this moment. Raises OSError.
+    """Return the first of `count` consecutive loopback ports that are currently free. Raises OSError.
 
-    Each process looks from another one on, as it binds them later; they are below those that systems give out for 0.
+    The search starts below the ephemeral range, at an offset derived from the pid to avoid races between callers.
     """
     for first in range(21_000 + 89 * (os.getpid() % 100), 60_000, 89):
         sockets: list[socket.socket] = []

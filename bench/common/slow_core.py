@@ -1,10 +1,8 @@
-"""Gives each slice of a running cluster a slow core of its own, for benchmarks of latency and of the autoscaler.
+"""Simulates a slower CPU for each slice of a running cluster, for latency and autoscaler benchmarks.
 
-At the end of every turn, before it sends its output, a slice sleeps for as long as that turn would have taken longer
-on the slow core. The sleep is part of the turn, so the slice reports it as useful time.
-
-`bench/throttle.py` stops processes from outside instead. That needs no help from them and is exact for throughput, but
-its pauses are long and mostly fall between turns: a slice at its limit would look idle to the autoscaler.
+After processing a batch of events and before flushing its output, a slice sleeps for the extra time that the slower CPU
+would have needed. The slice reports this sleep as useful time. With `bench/throttle.py`, most pauses fall between
+batches, so a saturated slice would look idle to the autoscaler.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ class SlowCore:
         self._debt_s = 0.0
 
     def pause(self) -> None:
-        """Sleep for the work since the last call; the first call only starts counting. Oversleeping is credited."""
+        """Sleep in proportion to the CPU time used since the last call, minus any earlier oversleep."""
         if self._used_s is not None:
             self._debt_s += (self._processor_s() - self._used_s) * self._extra
         if self._debt_s > 0:
@@ -47,7 +45,7 @@ class SlowCore:
 
 
 def slow_down(shell_class: Any, core: SlowCore) -> None:
-    """Make the shells of this class pause in each turn, before they flush their output."""
+    """Patch a shell class to pause after each batch of events, before it flushes its output."""
     drain, flush = shell_class._drain, shell_class._flush
     in_turn = False
 
@@ -74,7 +72,7 @@ def _install(_actor: object, share: float) -> None:
 
 
 async def slowed(share: float) -> asyncio.Task[None]:
-    """Slow down every slice and spare of the launched cluster; return the task that does so for later ones."""
+    """Slow down every slice and spare of the cluster. Return a task that also slows down new ones."""
     import ray
 
     seen: set[str] = set()

@@ -1,4 +1,4 @@
-"""The processes that make a load, and the pipes to them."""
+"""Manages load generator processes."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 ANSWER_S = 300.0
-"""What a load generator may take for an answer."""
+"""The default timeout for a reply from a load generator."""
 
 
 class Workers:
-    """Processes by name, each with a pipe to this one. `close` ends them, whatever they do."""
+    """Named child processes, each connected to the parent by a pipe."""
 
     def __init__(self) -> None:
         self.context = mp.get_context("spawn")
@@ -21,7 +21,7 @@ class Workers:
         self._pipes: dict[str, Any] = {}
 
     def start(self, name: str, target: Callable[..., None], *arguments: Any, **options: Any) -> None:
-        """Start a process that runs `target` with these arguments and, as `pipe`, its end of the pipe."""
+        """Run `target` in a new process, passing the child's end of the pipe as the keyword argument `pipe`."""
         ours, theirs = self.context.Pipe()
         process = self.context.Process(target=target, args=arguments, kwargs={"pipe": theirs, **options}, daemon=True)
         process.start()
@@ -31,11 +31,10 @@ class Workers:
         self._pipes[name] = ours
 
     def send(self, name: str, what: Any) -> None:
-        """Send it something."""
         self._pipes[name].send(what)
 
     async def receive(self, name: str, timeout_s: float = ANSWER_S) -> Any:
-        """Return what it sends next. Raises TimeoutError, and RuntimeError when it has ended."""
+        """Return the named process's next message. Raises TimeoutError, or RuntimeError if the process has exited."""
 
         def wait() -> Any:
             pipe = self._pipes[name]
@@ -49,7 +48,7 @@ class Workers:
             raise RuntimeError(f"the {name} ended") from None
 
     def close(self) -> None:
-        """End the processes."""
+        """Wait up to 5 s for each process to exit, then kill it."""
         for process in self._processes:
             process.join(5)
             if process.is_alive():

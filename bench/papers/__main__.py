@@ -25,7 +25,6 @@ BOXES = ("opensense", "zgair", "sgim", "geofence")
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one comparison, print its results, and return the exit status."""
     options = _parser().parse_args(arguments)
     warm()
     rows = list(_measure(options))

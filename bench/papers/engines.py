@@ -1,7 +1,7 @@
 """Compares SGIM or the covering forest with the index, on the same filters and publications.
 
-The index starts from the publications' bytes and returns sorted hits. The paper's engine gets decoded publications and
-returns its matches unsorted, which favours it. Its counts do not depend on the language that it is written in.
+The index starts from encoded publications and returns sorted hits. The paper's engine gets decoded publications and
+returns unsorted matches, which favours it. Its operation counts are independent of the implementation language.
 """
 
 from __future__ import annotations

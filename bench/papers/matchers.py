@@ -1,8 +1,7 @@
-"""Compares the four ways of routing. Every matcher is the real index, and is charged its own CPU time.
+"""Compares the four routing schemes by the CPU time of each matcher's index.
 
-The busiest matcher limits a cluster's throughput. Routing is the access points' work, and they are assumed to be as
-many as the matchers, which favours routing by value: `total_us` is the busiest matcher's time plus that share of the
-routing time. Sockets, answers and the join at the exit point are not included.
+`total_us` is the busiest matcher's time plus one access point's share of the routing time. It assumes as many access
+points as matchers, which favours routing by value. Sockets, replies and the exit point's join are not included.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ ROUTER = -1
 
 
 class Layer:
-    """The matchers of one routing, each with its subscriptions and its batches."""
+    """The matchers of one routing scheme, each with its subscriptions and input batches."""
 
     def __init__(
         self, scheme: routing.Routing, matchers: int, filters: list[tuple[Box, bytes]], batches: list[Batch]
@@ -64,7 +63,6 @@ class Layer:
         self.matches = measuring.in_order(found)
 
     def route(self) -> list[tuple[int, Batch]]:
-        """Do the access points' work for all batches."""
         return [part for number, batch in enumerate(self._batches) for part in self._scheme.route(number, batch)]
 
 

@@ -1,4 +1,4 @@
-"""What the comparisons share: batches, CPU time, and matches in a form that can be compared."""
+"""Batching, timing and result comparison for the benchmarks of the papers' algorithms."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Name = TypeVar("Name", bound=Hashable)
 
 
 class Batch(NamedTuple):
-    """Publications as they travel to a matcher."""
+    """A batch of encoded publications."""
 
     numbers: Numbers
     """The position of each publication in the workload."""
@@ -62,7 +62,7 @@ def index_matches(index: Index, batches: list[Batch]) -> list[Numbers]:
 
 
 def pairs(publications: npt.ArrayLike, subscriptions: npt.ArrayLike) -> Numbers:
-    """Return one number for each pair of a publication and a subscription."""
+    """Pack each (publication, subscription) pair into one integer."""
     return np.asarray(np.asarray(publications, np.int64) << 32 | np.asarray(subscriptions, np.int64))
 
 
@@ -74,7 +74,7 @@ def in_order(parts: Iterable[Numbers]) -> Numbers:
 def cpu_us(jobs: Mapping[Name, Callable[[], object]], repeats: int, publications: int) -> dict[Name, list[float]]:
     """Run the jobs in turn, `repeats` times. Return the CPU time of each run in microseconds per publication."""
     times: dict[Name, list[float]] = {name: [] for name in jobs}
-    gc.disable()  # its pauses grow with the benchmark's objects, not with the engine's
+    gc.disable()  # collections would be caused by the benchmark's objects, not the engine's
     try:
         for _ in range(repeats):
             for name, job in jobs.items():

@@ -32,13 +32,13 @@ QUADTREE_LEVELS = 4
 
 
 class Routing(Protocol):
-    """What an access point decides."""
+    """A scheme that assigns subscriptions and publications to matchers."""
 
     def holders(self, subscription: int, box: Box) -> Iterable[int]:
         """Return the matchers that store a subscription."""
 
     def route(self, number: int, batch: Batch) -> list[tuple[int, Batch]]:
-        """Return what to send to which matcher for the batch with this sequence number."""
+        """Split the batch with this sequence number into (matcher, batch) pairs."""
 
 
 class Hash:
@@ -92,7 +92,7 @@ class Cells:
         return set(self._owners[tuple(cells)].ravel().tolist())
 
     def route(self, number: int, batch: Batch) -> list[tuple[int, Batch]]:
-        # With an array's header in front, one call decodes the batch and skips all other attributes.
+        # Prepend a msgpack array header, so that one call decodes the routing attributes of the whole batch.
         positions = self._decoder.decode(struct.pack(">BI", 0xDD, len(batch.numbers)) + batch.payload)
         cells = []
         for attribute, cuts in self._cuts.items():

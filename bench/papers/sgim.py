@@ -67,7 +67,7 @@ class Sgim:
 
 
 class _EventType:
-    """The filters whose first two predicates have the same terms: a row each, in the order of their groups."""
+    """The filters whose first two predicates have the same terms, stored one per row and sorted by group."""
 
     def __init__(self, members: dict[int, list[Predicate]], signs: list[int], *, either: bool) -> None:
         self._either = either
@@ -90,7 +90,7 @@ class _EventType:
     def match(self, values: Values, counts: dict[str, int]) -> Rows:
         first = (values[self._first] > self._outer_bounds).repeat(self._outer_sizes)
         second = values[self._second] > self._inner_bounds
-        # An inner group's bound counts only where the outer group's bound has not decided.
+        # Count a test of an inner group's bound only if the outer group's bound did not decide the result.
         counts["groups"] += len(self._outer_bounds) + int(np.count_nonzero(first != self._either))
         entered = first | second if self._either else first & second
         return self.subscriptions[self.verify(np.flatnonzero(entered.repeat(self._inner_sizes)), values, counts)]
