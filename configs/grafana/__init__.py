@@ -1,5 +1,4 @@
-"""Grafana dashboards, written in Python and committed as the JSON that Grafana reads.
+"""Grafana dashboards, defined in Python and committed as JSON.
 
-python -m configs.grafana.build              writes dashboards/*.json anew; --check says whether they are current
-python -m configs.grafana.render             draws their panels from a running Prometheus as PNG files
+`build` generates dashboards/*.json, and `render` draws them as PNG files with data from a running Prometheus.
 """

@@ -1,4 +1,4 @@
-"""Sends the queries of dashboards to a Prometheus, over HTTP."""
+"""A minimal client for the Prometheus HTTP API."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ ANSWER_S = 30.0
 
 
 class PrometheusError(Exception):
-    """Prometheus does not answer or refuses an expression; the text has the expression and the reason."""
+    """Prometheus is unreachable or rejected a query."""
 
 
 @dataclass(frozen=True)
 class Series:
-    """One line of an answer: its labels, and its points, NaN where the expression has no number."""
+    """One time series of a query result. Undefined values are NaN."""
 
     labels: Mapping[str, str]
     times: tuple[float, ...]
     values: tuple[float, ...]
 
     def name(self, legend: str) -> str:
-        """Return what Grafana calls it: the legend with its `{{labels}}` filled in, or else all labels."""
+        """Return the series name as Grafana shows it: the legend with `{{label}}` substituted, or all labels."""
         if not legend:
             shown = ", ".join(f"{key}={value}" for key, value in sorted(self.labels.items()) if key != "__name__")
             return shown or self.labels.get("__name__", "value")
@@ -38,10 +38,7 @@ class Series:
 
 
 def filled(expr: str, *, scrape_s: float, step_s: float, cluster: str) -> str:
-    """Return an expression with Grafana's variables replaced as Grafana does; `$layer` is all layers.
-
-    scrape_s: how often Prometheus scrapes: `$__rate_interval` is four times that, and at least a step and a scrape.
-    """
+    """Substitute Grafana's variables in a PromQL expression. `$layer` matches all layers."""
     rate_s = math.ceil(max(4 * scrape_s, step_s + scrape_s))
     known = {
         "__rate_interval": f"{rate_s}s",
@@ -55,7 +52,7 @@ def filled(expr: str, *, scrape_s: float, step_s: float, cluster: str) -> str:
 
 
 class Prometheus:
-    """A running Prometheus. All methods raise PrometheusError."""
+    """A client for one Prometheus server. All methods can raise PrometheusError."""
 
     def __init__(self, url: str) -> None:
         if urllib.parse.urlsplit(url).scheme not in ("http", "https"):
@@ -63,29 +60,29 @@ class Prometheus:
         self._url = url.rstrip("/")
 
     def range(self, expr: str, start_s: float, end_s: float, step_s: float) -> list[Series]:
-        """Return the expression's series between two times, in seconds since 1970."""
+        """Run a range query between two Unix times."""
         arguments = {"query": expr, "start": f"{start_s:.3f}", "end": f"{end_s:.3f}", "step": f"{step_s:g}"}
         return [_series(one["metric"], one["values"]) for one in self._get("query_range", arguments)["result"]]
 
     def now(self, expr: str) -> list[Series]:
-        """Return the expression's series as they are now: of one point each."""
+        """Run an instant query. Each returned series has one point."""
         answer = self._get("query", {"query": expr})
         if answer["resultType"] == "scalar":
             return [_series({}, [answer["result"]])]
         return [_series(one["metric"], [one["value"]]) for one in answer["result"]]
 
     def scrape_interval_s(self) -> float:
-        """Return the interval at which it scrapes Kittiwake, or the configured default if it does not yet."""
+        """Return the scrape interval of the Kittiwake targets, or 60 s if there are none."""
         active = self._get("targets", {"state": "active"})["activeTargets"]
         intervals = [_seconds(one["scrapeInterval"]) for one in active if one["scrapePool"] == "kittiwake"]
         return max(intervals, default=60.0)
 
     def clusters(self) -> list[str]:
-        """Return the names of the clusters that it knows."""
+        """Return the names of the Kittiwake clusters that Prometheus has metrics for."""
         return sorted(one.labels.get("cluster", "") for one in self.now("max by (cluster) (kittiwake_slices)"))
 
     def get(self, what: str) -> dict[str, object]:
-        """Return the data of another endpoint of its API, such as `rules` or `targets`."""
+        """Return the data of an API endpoint such as `rules` or `targets`."""
         data: dict[str, object] = self._get(what, {})
         return data
 
@@ -114,6 +111,6 @@ def _series(labels: Mapping[str, str], points: list[tuple[float, str]]) -> Serie
 
 
 def _seconds(text: str) -> float:
-    """Return Prometheus's duration, such as `1m30s`, in seconds."""
+    """Convert a Prometheus duration such as `1m30s` to seconds."""
     units = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800, "y": 31536000}
     return sum(float(number) * units[unit] for number, unit in re.findall(r"(\d+)(ms|[smhdwy])", text))

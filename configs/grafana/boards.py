@@ -1,8 +1,6 @@
-"""What a dashboard is made of here, and its form for Grafana.
+"""A small dashboard model of rows, panels and queries, and its conversion to the Grafana SDK's model.
 
-A board is rows of panels, a panel one question with its queries. The terms are few on purpose, so that all boards look
-alike; `to_grafana` is the only place that knows the SDK's builders. Expressions may use `$__rate_interval`, which
-Grafana makes at least four scrapes long, `$cluster` and `$layer`.
+Queries may use the variables `$__rate_interval`, `$cluster` and `$layer`.
 """
 
 from __future__ import annotations
@@ -23,18 +21,17 @@ WIDTH = 24
 """Columns of Grafana's grid."""
 
 SOURCE = models.DataSourceRef(type_val="prometheus", uid="${source}")
-"""Whatever the variable of this name says, so that a board works with any Prometheus."""
+"""The data source comes from a dashboard variable, so that the dashboards work with any Prometheus."""
 
 Kind = Literal["lines", "stacked", "steps", "number", "heatmap"]
-"""lines: over time; stacked: their sum as well; steps: whole numbers that hold until the next; number: the last value,
-large; heatmap: a histogram's buckets over time."""
+"""The panel type. `steps` is a step chart, and `number` shows only the latest value."""
 
 Color = Literal["green", "yellow", "orange", "red", "blue", "text"]
 
 
 @dataclass(frozen=True)
 class Query:
-    """A PromQL expression and how its series are called, with `{{label}}`."""
+    """A PromQL expression and its legend template, which may contain `{{label}}`."""
 
     expr: str
     legend: str = ""
@@ -42,7 +39,7 @@ class Query:
 
 @dataclass(frozen=True)
 class Panel:
-    """One question. unit: Grafana's id. thresholds: from which value on which colour, ascending; below them, base."""
+    """A chart. `unit` is a Grafana unit id. `thresholds` are ascending; lower values get the colour `base`."""
 
     title: str
     description: str
@@ -68,15 +65,13 @@ class Panel:
 
 @dataclass(frozen=True)
 class Row:
-    """Panels under a heading."""
-
     title: str
     panels: tuple[Panel, ...]
 
 
 @dataclass(frozen=True)
 class Mark:
-    """What is shown on the time axis of every panel. The expression's label `alertname` is Grafana's default title."""
+    """An annotation on every panel's time axis. Grafana takes its title from the label `alertname`."""
 
     name: str
     expr: str
@@ -85,7 +80,7 @@ class Mark:
 
 @dataclass(frozen=True)
 class Board:
-    """A dashboard. by_layer: it has the variable `$layer`, to be used as in `layer=~"$layer"`."""
+    """A dashboard. `by_layer` adds the variable `$layer`, for use as `layer=~"$layer"`."""
 
     uid: str
     title: str
@@ -101,7 +96,6 @@ Builder = timeseries.Panel | stat.Panel | heatmap.Panel
 
 
 def to_grafana(board: Board) -> models.Dashboard:
-    """Return the dashboard as the SDK's model."""
     made = (
         builders.Dashboard(board.title)
         .uid(board.uid)

@@ -1,8 +1,4 @@
-"""Write the dashboards as JSON, or say whether what is committed is current.
-
-python -m configs.grafana.build
-python -m configs.grafana.build --check      exit code 1 if a file differs, is missing or is one too many
-"""
+"""Generate the dashboards' JSON files, or check that they are up to date."""
 
 from __future__ import annotations
 
@@ -20,7 +16,7 @@ BOARDS: tuple[Board, ...] = (overview.BOARD, layers.BOARD, transitions.BOARD, sc
 
 
 def files() -> dict[str, str]:
-    """Return the text of each file by its name."""
+    """Return the generated JSON by file name."""
     encoder = JSONEncoder(indent=2, sort_keys=True, ensure_ascii=False)
     return {
         f"{board.uid.removeprefix('kittiwake-')}.json": encoder.encode(to_grafana(board)) + "\n" for board in BOARDS
@@ -28,14 +24,13 @@ def files() -> dict[str, str]:
 
 
 def stale() -> list[str]:
-    """Return the names of the files that differ from what would be written, are missing, or are too many."""
+    """Return the names of outdated, missing and obsolete dashboard files."""
     wanted = files()
     present = {path.name: path.read_text(encoding="utf-8") for path in FOLDER.glob("*.json")}
     return sorted(name for name in wanted.keys() | present.keys() if wanted.get(name) != present.get(name))
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Do what the command line says; return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m configs.grafana.build", description=__doc__.splitlines()[0])
     parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file is not current")
     if parser.parse_args(arguments).check:

@@ -1,4 +1,4 @@
-"""The board about clients: connections, slow clients, dropped notifications, and what is stored for them."""
+"""The dashboard for connections, slow clients, dropped notifications and stored data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws a dashboard with matplotlib: each panel where the dashboard's grid has it, in its kind's form."""
+"""Draws a Grafana dashboard with matplotlib, keeping its layout and panel types."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from matplotlib.ticker import FuncFormatter
 from configs.grafana.asking import Series
 from configs.grafana.units import shown
 
-_dates: Any = matplotlib.dates  # has no annotations
+_dates: Any = matplotlib.dates  # matplotlib.dates has no type annotations
 
 COLUMN_INCHES, ROW_INCHES = 0.75, 0.42
-"""What a unit of Grafana's grid measures here."""
+"""The size of one cell of Grafana's grid."""
 LEGEND_MAX = 12
 COLORS = {
     "green": "#3a8f4f",
@@ -38,13 +38,12 @@ Mark = tuple[str, str, Series]
 
 @dataclass(frozen=True)
 class Answer:
-    """The series of one query, and the legend that names them."""
+    """The result of one query, with its legend template."""
 
     legend: str
     series: tuple[Series, ...]
 
     def named(self) -> list[tuple[str, Series]]:
-        """Return the series, each with its name."""
         return [(one.name(self.legend), one) for one in self.series]
 
 
@@ -54,7 +53,7 @@ def draw(
     marks: Sequence[Mark],
     window: tuple[float, float],
 ) -> Figure:
-    """Return the board as a figure. window: the time shown, in seconds since 1970."""
+    """Draw a dashboard for the time range `window`, given in Unix seconds."""
     rows = max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in board["panels"]) + 2
     width, height = 24 * COLUMN_INCHES, rows * ROW_INCHES
     figure = Figure(figsize=(width, height), dpi=80, facecolor="white")
@@ -86,7 +85,7 @@ def draw(
 
 
 def defaults(panel: Document) -> Document:
-    """Return the settings that hold for all of a panel's series."""
+    """Return the panel's default field settings."""
     found: Document = panel.get("fieldConfig", {}).get("defaults", {})
     return found
 
@@ -154,7 +153,7 @@ def _lines(
 
 
 def _with_holes(one: Series) -> tuple[list[float], list[float]]:
-    """Return a series's times and values, with a NaN where points are missing, so that no line bridges the hole."""
+    """Return a series' times and values with a NaN in each gap, so that the plotted line breaks there."""
     step = min((later - time for time, later in pairwise(one.times)), default=0.0)
     times, values = list(one.times[:1]), list(one.values[:1])
     for (time, later), value in zip(pairwise(one.times), one.values[1:], strict=True):
@@ -167,7 +166,7 @@ def _with_holes(one: Series) -> tuple[list[float], list[float]]:
 
 
 def _beginnings(times: Sequence[float]) -> list[float]:
-    """Return where runs of neighbouring times begin: an annotation is true for as long as its window is wide."""
+    """Return the start of each run of consecutive samples, so that a lasting annotation is drawn only once."""
     step = min((later - time for time, later in pairwise(times)), default=0.0)
     return [*times[:1], *(later for time, later in pairwise(times) if later - time > 1.5 * step)]
 
@@ -177,7 +176,7 @@ def _number_or_0(value: float | None) -> float:
 
 
 def _heatmap(axes: Axes, panel: Document, named: Sequence[tuple[str, Series]], window: tuple[float, float]) -> None:
-    """Draw what fell into each bucket: the differences of what is at or below neighbouring bounds."""
+    """Draw a histogram over time, converting its cumulative buckets to per-bucket counts."""
     unit = panel.get("options", {}).get("yAxis", {}).get("unit") or defaults(panel).get("unit", "short")
     rows = sorted(((float(one.labels["le"].replace("+Inf", "inf")), one) for _, one in named), key=lambda row: row[0])
     times = sorted({time for _, one in rows for time in one.times})

@@ -1,4 +1,4 @@
-"""The board about slices: time in use, memory and queues of each."""
+"""The dashboard for the utilisation, memory and queues of each slice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first board to look at: delays, rates and numbers of slices."""
+"""The overview dashboard: latency, throughput and cluster size."""
 
 from __future__ import annotations
 

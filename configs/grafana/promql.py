@@ -1,6 +1,7 @@
-"""Expressions that boards have in common. A metric is named once, without `kittiwake_`, and must exist.
+"""Builds PromQL expressions for the cluster selected by `$cluster`.
 
-All are about the cluster that the variable `$cluster` says; Prometheus gets that label from the discovery.
+Metric names omit the prefix `kittiwake_` and are checked against the catalogue. The argument `by` lists the labels to
+group by, and `of` adds label matchers.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ CLUSTER = 'cluster="$cluster"'
 
 
 def metric(name: str, *, of: str = "", kind: Kind | None = None) -> str:
-    """Return a metric's full name with its matchers. Raises KeyError, or AssertionError if it is of another kind."""
+    """Return a metric's selector. Raises KeyError for an unknown metric, or AssertionError for the wrong kind."""
     return _full(name, kind) + chosen(of)
 
 
@@ -24,56 +25,52 @@ def _full(name: str, kind: Kind | None = None) -> str:
 
 
 def recorded(name: str, *, of: str = "") -> str:
-    """Return the name of what a rule records, with its matchers; see configs/rules/recording.yml."""
+    """Return the selector of a recording rule from configs/rules/recording.yml."""
     return name + chosen(of)
 
 
 def chosen(of: str = "") -> str:
-    """Return matchers: of the cluster that is chosen, and these."""
+    """Return a label selector for the selected cluster, with the extra matchers `of`."""
     return f"{{{CLUSTER},{of}}}" if of else f"{{{CLUSTER}}}"
 
 
 def rate(name: str, *, by: str = "", of: str = "", window: str = WINDOW) -> str:
-    """Return how much a counter grows a second, summed over all but these labels."""
+    """Return an expression for a counter's summed per-second rate."""
     return f"sum{_by(by)}(rate({metric(name, of=of, kind=Kind.COUNTER)}[{window}]))"
 
 
 def grown(name: str, *, by: str = "", of: str = "", window: str = WINDOW) -> str:
-    """Return how much a counter has grown within the window."""
+    """Return an expression for a counter's summed increase within the window."""
     return f"sum{_by(by)}(increase({metric(name, of=of, kind=Kind.COUNTER)}[{window}]))"
 
 
 def total(name: str, *, by: str = "", of: str = "") -> str:
-    """Return a gauge's sum over all but these labels."""
     return f"sum{_by(by)}({metric(name, of=of, kind=Kind.GAUGE)})"
 
 
 def greatest(name: str, *, by: str = "", of: str = "") -> str:
-    """Return a gauge's greatest value over all but these labels; of what the coordinator alone exports, its value."""
     return f"max{_by(by)}({metric(name, of=of, kind=Kind.GAUGE)})"
 
 
 def buckets(name: str, *, by: str = "", of: str = "", window: str = WINDOW) -> str:
-    """Return how much a histogram's buckets grow a second."""
+    """Return an expression for the per-second rates of a histogram's buckets."""
     full = _full(name, Kind.HISTOGRAM)
     labels = f"le, {by}" if by else "le"
     return f"sum by ({labels}) (rate({full}_bucket{chosen(of)}[{window}]))"
 
 
 def quantile(share: float, name: str, *, by: str = "", of: str = "", window: str = WINDOW) -> str:
-    """Return the value that this share of a histogram's observations is not above."""
     return f"histogram_quantile({share:g}, {buckets(name, by=by, of=of, window=window)})"
 
 
 def mean(name: str, *, by: str = "", of: str = "", window: str = WINDOW) -> str:
-    """Return the mean of a histogram's observations within the window."""
     full = _full(name, Kind.HISTOGRAM)
     both = (f"sum{_by(by)}(rate({full}_{part}{chosen(of)}[{window}]))" for part in ("sum", "count"))
     return " / ".join(both)
 
 
 def quantiles(name: str, *shares: float, of: str = "", window: str = WINDOW) -> tuple[Query, ...]:
-    """Return a query for each share, called `p50` and so on."""
+    """Return one query per quantile, with legends such as `p50`."""
     return tuple(Query(quantile(share, name, of=of, window=window), f"p{100 * share:g}") for share in shares)
 
 
@@ -82,7 +79,7 @@ def _by(labels: str) -> str:
 
 
 def _titled(expr: str, title: str, label: str = "") -> str:
-    """Return the expression with the label that Grafana shows as an annotation's title; `$1` is the label's value."""
+    """Add the label that Grafana shows as an annotation's title. `$1` in `title` expands to the value of `label`."""
     return f'label_replace({expr}, "alertname", "{title}", "{label}", "(.*)")'
 
 
@@ -94,4 +91,4 @@ MARKS = (
     ),
     Mark("Recoveries", _titled(f"{grown('recoveries_total', window='1m')} > 0", "recovery"), "red"),
 )
-"""Marks on the time axis of every board: view changes and recoveries."""
+"""The annotations of every dashboard."""

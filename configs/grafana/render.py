@@ -1,9 +1,6 @@
-"""Draw the dashboards' panels from a running Prometheus: a PNG file a board, laid out as Grafana would.
+"""Render each dashboard's JSON as a PNG file, with data from a running Prometheus.
 
-python -m configs.grafana.render --prometheus http://127.0.0.1:9090 --to DIRECTORY
 python -m configs.grafana.render --prometheus http://127.0.0.1:9090 --to DIRECTORY --board overview --minutes 15
-
-Reads the JSON that Grafana reads, not the Python that it was made from. Exit code 1 if Prometheus does not answer.
 """
 
 from __future__ import annotations
@@ -22,14 +19,14 @@ from configs.grafana.drawing import Answer, draw
 
 FOLDER = Path(__file__).with_name("dashboards")
 POINTS = 240
-"""How many steps the time shown is cut into; Grafana's is about the width of a panel in pixels."""
+"""The maximum number of steps in a range query."""
 
 Document = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
 class Window:
-    """The cluster and the time shown, in seconds since 1970, and how often Prometheus scrapes."""
+    """The cluster and Unix time range to render, and the scrape interval."""
 
     start_s: float
     end_s: float
@@ -38,16 +35,15 @@ class Window:
 
     @property
     def step_s(self) -> float:
-        """Return the time between two points; not below a scrape, as nothing is known in between."""
+        """The query resolution, which is at least one scrape interval."""
         return max(self.scrape_s, (self.end_s - self.start_s) / POINTS)
 
     def fill(self, expr: str) -> str:
-        """Return an expression with Grafana's variables replaced."""
         return filled(expr, scrape_s=self.scrape_s, step_s=self.step_s, cluster=self.cluster)
 
 
 def panels(board: Document) -> list[Document]:
-    """Return a board's panels without the headings, those of folded rows too."""
+    """Return all panels of a dashboard, including those in collapsed rows."""
     found: list[Document] = []
     for panel in board["panels"]:
         found += panel.get("panels", []) if panel["type"] == "row" else [panel]
@@ -55,7 +51,7 @@ def panels(board: Document) -> list[Document]:
 
 
 def ask(panel: Document, prometheus: Prometheus, window: Window) -> list[Answer]:
-    """Return what Prometheus answers to each of a panel's queries."""
+    """Run each of a panel's queries."""
     answers = []
     for target in panel["targets"]:
         expr = window.fill(target["expr"])
@@ -90,7 +86,6 @@ def render(boards: Iterable[Path], prometheus: Prometheus, window: Window, to: P
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Do what the command line says; return the exit code."""
     known = sorted(path.stem for path in FOLDER.glob("*.json"))
     parser = argparse.ArgumentParser(
         prog="python -m configs.grafana.render", description="Draw the dashboards' panels from a running Prometheus."

@@ -1,4 +1,4 @@
-"""The board about the autoscaler: proposals, decisions, objectives and cost."""
+"""The dashboard for the autoscaler's proposals, decisions, objectives and cost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The board about view changes and recoveries: what they moved, and how long each phase took."""
+"""The dashboard for view changes and recoveries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, mean, quantiles, rate, total
 
 RECENT = "5m"
-"""View changes are rare: a shorter window would be empty most of the time."""
+"""The query window. View changes are rare, so a shorter window would usually be empty."""
 
 NOW = Row(
     "Changes",

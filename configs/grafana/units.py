@@ -1,4 +1,4 @@
-"""Numbers for people, by Grafana's ids of units."""
+"""Formats numbers according to Grafana's unit ids."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _PREFIXES = ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""))
 
 
 def shown(value: float, unit: str) -> str:
-    """Return a number as Grafana shows it, about: `12 ms`, `1.5 kB`, `35 %`, `1.2 k/s`."""
+    """Format a value approximately as Grafana does: `12 ms`, `1.5 kB`, `35 %`, `1.2 k/s`."""
     if math.isnan(value):
         return "-"
     if math.isinf(value):
@@ -30,7 +30,7 @@ def shown(value: float, unit: str) -> str:
             return "yes" if value else "no"
         case "none" | "short":
             return _scaled(value).rstrip()
-        case _ if unit.endswith("ps"):  # cps, ops, reqps, wps: counts of something a second
+        case _ if unit.endswith("ps"):  # per-second units: cps, ops, reqps, wps
             return f"{_scaled(value).rstrip()}/s"
         case _ if unit.startswith("currency"):
             return f"{_short(value)} {unit.removeprefix('currency')}"
