@@ -1,1 +1,1 @@
-"""`python -m bench.autoscale`; `command.py` describes the method."""
+"""Benchmark of the autoscaler under a varying load. See `command.py`."""

@@ -1,26 +1,18 @@
-"""The autoscaler under a load that rises and falls: delay and sizes over time, under one policy or several.
+"""Measure latency and cluster size while the autoscaler follows a rising and falling load.
 
-    uv run python -m bench.autoscale --pattern cupus --json --plot cupus.png
-    uv run python -m bench.autoscale --pattern day --json --plot day.png
-    uv run python -m bench.autoscale --pattern tenfold --config configs/cluster.yaml --json --plot tenfold.png
     uv run python -m bench.autoscale --pattern fourfold --json --plot fourfold.png
 
-cupus: CUPUS's elasticity experiment (cupus-mcs-2015 section 6.1, experiment 2): 5,000 subscriptions, 95 to 1,000
-       publications a second, here in steps up and down again. `--factor` multiplies the rates.
-day:   a day in `--seconds`, night to peak tenfold (`--peak`), under the four policies of configs/ one after the other,
-       each with a cluster of its own that starts with one slice a layer; their durations are divided by `--quicken`.
-tenfold: a tenth of `--peak`, all of it, and a tenth again, each for a third of the time.
-fourfold: a quarter of `--peak`, rising to all of it and falling again, on slices that have a slow core each (`--share`,
-       see `slow_core.py`), so that growth adds capacity even on a small machine. It has defaults of its own; on
-       another processor, set `--peak` to more than one slow matcher carries.
+    cupus     the CUPUS elasticity experiment: steps from 95 to 1,000 publications per second and back
+    day       a daily cycle with a tenfold peak, run once under each of the four policies in configs/
+    tenfold   a step from a tenth of `--peak` to `--peak` and back
+    fourfold  a ramp from a quarter of `--peak` to `--peak` and back. Slices are slowed to `--share` of a core, so
+              scaling out adds capacity even on a small machine. `--peak` must exceed one matcher's capacity.
 
-`--config` takes a cluster's configuration, with its sizes to start with and, if no `--policy` is given, the policy that
-it names; ports and data directory are the benchmark's. It runs on a Ray of its own, with `--on-ray` on that of the
-configuration (`ray.address`).
+`--config` supplies the initial sizes and the default policy; ports and the data directory are overridden.
 
-The load is open loop: a delay counts from when a publication was due. `first_reaction_s` is when the first growth was
-done; `seconds_missed` are seconds of which the 99th percentile was above `--target-ms`. Everything that was delivered
-is compared with what brute force says. Exit code 1 if anything was lost, doubled, out of order or wrong.
+The load is open loop. `first_reaction_s` is the time at which the first scale-out finished, and `seconds_missed` counts
+the seconds whose p99 latency exceeded `--target-ms`. The exit status is 1 if any notification was lost, duplicated, out
+of order or wrong.
 """
 
 from __future__ import annotations
@@ -57,7 +49,9 @@ FOURFOLD = {
     "seconds": 80.0,
     "quicken": 6.0,
 }
-"""Defaults of that pattern: the matchers limit the cluster, and one of them carries the low rate."""
+"""Option defaults for the `fourfold` pattern, chosen so that matchers are the bottleneck and one can handle the base
+rate.
+"""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -89,14 +83,13 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _policies(options: argparse.Namespace) -> list[Path]:
-    """Return the policy that the configuration names, else those of the pattern."""
+    """Return the configuration's policy file if it has one, otherwise the pattern's default policies."""
     if options.config is not None and (named := load_config(options.config).autoscaler) is not None:
         return [Path(named)]
     return [CONFIGS / name for name in POLICIES[options.pattern]]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line."""
     parser = _parser()
     if parser.parse_args(arguments).pattern == "fourfold":
         parser.set_defaults(**FOURFOLD)

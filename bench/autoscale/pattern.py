@@ -1,4 +1,4 @@
-"""How the load of the autoscaler's benchmark rises and falls: publications a second over time, and when each is due."""
+"""Load patterns for the autoscaler benchmark, and their conversion into send times."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 Points = Sequence[tuple[float, float]]
-"""(seconds from the beginning, publications a second), ascending; lines between, steps where times are equal."""
+"""A piecewise linear load curve of (seconds, publications per second). Two points at the same time form a step."""
 
 CUPUS = (95.0, 292.0, 420.0, 1000.0, 420.0, 292.0, 95.0)
 """The rates of CUPUS's experiment (cupus-mcs-2015 section 6.1, experiment 2), up and down again."""
 NIGHT = 0.1
-"""The lowest rate as a share of the highest, of a day and of `tenfold`."""
+"""The base rate of the `day` and `tenfold` patterns, as a fraction of the peak."""
 DAY_PARTS = 96
 
 
 def cupus(seconds: float, factor: float) -> Points:
-    """Each of CUPUS's rates, times `factor`, for an equal part of the time."""
+    """Return equally long steps through the CUPUS rates, multiplied by `factor`."""
     each = seconds / len(CUPUS)
     return [
         point
@@ -29,19 +29,19 @@ def cupus(seconds: float, factor: float) -> Points:
 
 
 def tenfold(seconds: float, peak: float) -> Points:
-    """A third of the time a tenth of the peak, a third the peak, a third a tenth of it again."""
+    """Return three equally long steps: a tenth of the peak, the peak, and a tenth again."""
     third, low = seconds / 3, peak * NIGHT
     return [(0, low), (third, low), (third, peak), (2 * third, peak), (2 * third, low), (seconds, low)]
 
 
 def fourfold(seconds: float, peak: float) -> Points:
-    """A quarter of the peak, a steady rise to the peak, the peak, a quick fall, and a quarter of it again."""
+    """Return a ramp from a quarter of the peak to the peak, followed by a plateau and a quick drop."""
     course = ((0, 0.25), (0.04, 0.25), (0.34, 1), (0.43, 1), (0.44, 0.25), (1, 0.25))
     return [(at * seconds, share * peak) for at, share in course]
 
 
 def day(seconds: float, peak: float) -> Points:
-    """A day in so many seconds: quiet at night, a sharp peak at 8 and a broad one at 19 o'clock, 10 times the night."""
+    """Return a day compressed into `seconds`, with a sharp peak at 08:00 and a broad one at 19:00."""
 
     def share(hour: float) -> float:
         morning, evening = math.exp(-(((hour - 8) / 1.5) ** 2)), math.exp(-(((hour - 19) / 2.5) ** 2))
@@ -51,17 +51,17 @@ def day(seconds: float, peak: float) -> Points:
 
 
 def in_bursts(due: NDArray[np.float64], burst_ms: float) -> NDArray[np.float64]:
-    """Return the times put off to the next multiple of `burst_ms`; as they are for 0."""
+    """Round the send times up to multiples of `burst_ms`, unless it is 0."""
     return np.ceil(due * 1e3 / burst_ms) * burst_ms / 1e3 if burst_ms else due
 
 
 def due_times(points: Points) -> NDArray[np.float64]:
-    """Return when each publication is due, in seconds: the n-th when the integral of the rates passes n."""
+    """Return the scheduled send time of each publication, in seconds, by inverting the integral of the rate."""
     times, rates = (np.array(column, np.float64) for column in zip(*points, strict=True))
     steps = np.diff(times)
     amounts = np.concatenate([[0.0], np.cumsum((rates[1:] + rates[:-1]) / 2 * steps)])
     fine = np.linspace(times[0], times[-1], max(2, int((times[-1] - times[0]) * 100) + 1))
-    # Within a piece the amount is a parabola; at a hundredth of a second straight lines are near enough.
+    # The integral is piecewise quadratic. Linear interpolation on a 10 ms grid is accurate enough.
     place = np.clip(np.searchsorted(times, fine, side="right") - 1, 0, len(steps) - 1)
     into = fine - times[place]
     slope = np.divide(rates[place + 1] - rates[place], steps[place], where=steps[place] > 0, out=np.zeros(len(fine)))

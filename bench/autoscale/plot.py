@@ -1,4 +1,4 @@
-"""Load, sizes and delay over time, a policy a column."""
+"""Plots load, layer sizes and latency over time, with one column per policy."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ COLOURS = {
 
 
 def draw(runs: Sequence[PolicyRun], points: Points, target_ms: float, title: str, path: Path) -> None:
-    """Draw to a file. Above the load, then the sizes of each layer, below the delay of what was due in each second."""
     import matplotlib
 
     matplotlib.use("Agg")
@@ -40,7 +39,7 @@ def draw(runs: Sequence[PolicyRun], points: Points, target_ms: float, title: str
         ends = [at - run.begin for at, _ in run.sizes[1:]] + [seconds]
         for place, layer in enumerate(DATA_LAYERS):
             values = [row[layer] for _, row in run.sizes]
-            lift = 0.04 * (place - 1.5)  # or equal sizes would hide each other
+            lift = 0.04 * (place - 1.5)  # offset the lines so that equal sizes do not overlap
             begins = [at - run.begin for at, _ in run.sizes]
             sizes.step([*begins, ends[-1]], [value + lift for value in (*values, values[-1])], where="post",
                        color=COLOURS[layer], label=layer.replace("_", " ") + "s")  # fmt: skip

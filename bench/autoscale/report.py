@@ -1,4 +1,4 @@
-"""From what was seen under a policy to its figures."""
+"""Computes and formats the results of an autoscaler run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BIN_S = 1.0
 
 
 def deliveries(run: PolicyRun) -> tuple[Floats, Floats]:
-    """Return when each notification was due and when it came; seconds from the beginning."""
+    """Return the scheduled and the arrival time of each notification, in seconds since the start of the run."""
     due, arrival = [np.zeros(0)], [np.zeros(0)]
     for rows in run.logs:
         known = (rows.number >= 0) & (rows.number < len(run.due))
@@ -27,7 +27,7 @@ def deliveries(run: PolicyRun) -> tuple[Floats, Floats]:
 
 
 def per_second(due: Floats, delay: Floats, quantile: float, seconds: float) -> Floats:
-    """Return the quantile (in ms) of what was due in each second; not a number where nothing was."""
+    """Return a latency quantile in milliseconds for each second of the run, or NaN for seconds without data."""
     bins = max(1, int(np.ceil(seconds / BIN_S)))
     found = np.full(bins, np.nan)
     place = np.minimum((due / BIN_S).astype(np.int64), bins - 1)
@@ -41,7 +41,7 @@ def per_second(due: Floats, delay: Floats, quantile: float, seconds: float) -> F
 
 
 def replica_hours(run: PolicyRun) -> dict[str, float]:
-    """Return for how many hours there were slices, by layer."""
+    """Return the slice-hours used by each layer."""
     total: dict[str, float] = {}
     ends = [at for at, _ in run.sizes[1:]] + [run.end]
     for (at, sizes), until in zip(run.sizes, ends, strict=True):
@@ -51,7 +51,7 @@ def replica_hours(run: PolicyRun) -> dict[str, float]:
 
 
 def oscillations(run: PolicyRun) -> int:
-    """Return how often a layer's size turned back within two minutes of the change before."""
+    """Count how often a layer reversed its scaling direction within two minutes."""
     count = 0
     for layer in run.sizes[0][1]:
         changes: list[tuple[float, int]] = []
@@ -63,7 +63,7 @@ def oscillations(run: PolicyRun) -> int:
 
 
 def first_reaction_s(run: PolicyRun) -> float:
-    """Return when the first growth was done, in seconds from the beginning; 0 if there was none."""
+    """Return the seconds until the first scale-out finished, or 0 if there was none."""
     for (_, before), (at, after) in itertools.pairwise(run.sizes):
         if any(after[layer] > before[layer] for layer in after):
             return at - run.begin
@@ -71,10 +71,9 @@ def first_reaction_s(run: PolicyRun) -> float:
 
 
 def changes(run: PolicyRun) -> list[dict[str, Any]]:
-    """Return the autoscaler's decisions that were carried out: each layer's size before and after, and its triggers.
+    """Return the completed scaling decisions, with each layer's old size, new size and deciding triggers.
 
-    A layer's triggers are those that asked for the most slices. Only the last `autoscaler.controller.KEPT` decisions
-    are known.
+    Only the last `autoscaler.controller.KEPT` decisions are available.
     """
     found = []
     for entry in run.explained.get("decisions", ()):
@@ -98,7 +97,6 @@ def changes(run: PolicyRun) -> list[dict[str, Any]]:
 
 
 def figures_of(options: argparse.Namespace, material: Material, run: PolicyRun) -> dict[str, Any]:
-    """Return the figures of one run."""
     due, arrival = deliveries(run)
     delay = arrival - due
     verdict = Verdict()
@@ -156,12 +154,11 @@ def _share(late: Any) -> float | None:
 
 
 def failed(figures: dict[str, Any]) -> bool:
-    """Tell whether anything was lost, doubled, out of order or wrong."""
     return any(figures[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
 
 
 def lines(rows: list[dict[str, Any]]) -> list[str]:
-    """Return a table, a policy a line."""
+    """Format the results as a table with one row per policy."""
     head = ("POLICY", "P50 MS", "P99 MS", "AFTER 1ST", "MISSED S", "TRANSITIONS", "TURNS", "REPLICA H", "COST", "LOST")
     cells = [head]
     for row in rows:

@@ -1,4 +1,4 @@
-"""Runs a cluster under one policy while the load rises and falls, and keeps what was seen: no figures yet."""
+"""Runs a cluster under one autoscaling policy and a varying load, and records the raw observations."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ from cluster.config import ClientPort, Config, Metrics, load_config
 DISTINCT = 2000
 LOOK_S = 0.5
 LEAST_INTERVAL_S = 0.25
-"""Least interval of metrics and evaluations, however much a policy is quickened."""
+"""The minimum metrics and evaluation interval of an accelerated policy."""
 
 
 @dataclass
 class Material:
-    """The workload and its oracle; made once for all runs."""
+    """A workload and its expected matches, shared by all runs."""
 
     publications: list[dict[str, Any]]
     filters: list[str]
@@ -50,11 +50,7 @@ class Material:
 
 @dataclass
 class PolicyRun:
-    """What was seen under one policy. Times in seconds of the machine's monotonic clock.
-
-    due: of each publication. sizes: (time, slices by layer), the first at the beginning. operations: as
-    `kittiwake transitions` has them. explained: the autoscaler's last decisions.
-    """
+    """The raw observations of a run under one policy. Times are in seconds of the monotonic clock."""
 
     policy: ScalingPolicy
     begin: float
@@ -63,17 +59,17 @@ class PolicyRun:
     handed: Floats
     logs: list[Arrived]
     sizes: list[tuple[float, dict[str, int]]]
+    """(time, slices by layer) at the start and after each transition."""
     operations: list[dict[str, Any]]
     explained: dict[str, Any]
     trouble: list[str]
 
 
 def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
-    """Return the policy with its durations divided, so that a day of minutes is to it what a day of hours is.
+    """Return the policy with all durations divided by `times`, to suit a time-compressed load.
 
-    How often it measures and evaluates is divided as well, but not below LEAST_INTERVAL_S. Not the times that a
-    schedule's crons name: those are of the wall clock. A forecast's automatic horizon becomes the one that it starts
-    with, divided likewise.
+    Intervals do not go below LEAST_INTERVAL_S, and cron schedules are unchanged. An automatic forecast horizon is fixed
+    at its initial value and then divided.
     """
     if times == 1:
         return policy
@@ -112,7 +108,6 @@ def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
 
 
 def make_material(options: argparse.Namespace) -> Material:
-    """Make the workload, and find out by brute force what matches what."""
     source = workloads.source(options.workload, options.subscriptions, DISTINCT, options.seed)
     conditions = list(source.conditions)
     publications: list[dict[str, Any]] = list(source.publications())
@@ -129,7 +124,7 @@ async def _publisher(
     no_pauses()
     handed, before = array("d"), None
     for number, after in enumerate(np.frombuffer(due, np.float64).tolist()):
-        if after != before:  # the publications of a burst leave together
+        if after != before:  # send the publications of a burst without yielding
             await asyncio.sleep(0)
             await wait_until(begin + after)
             before = after
@@ -141,10 +136,9 @@ async def _publisher(
 def publisher(
     urls: list[str], publications: Sequence[dict[str, Any]], publishers: int, due: bytes, pipe: Connection
 ) -> None:
-    """The publisher's process: publication i is due at begin + due[i], whatever the broker does.
+    """Run an open-loop publisher process that sends publication i at begin + due[i].
 
-    Sends None when it is ready; gets when to begin; sends when each was handed to the SDK, and what went wrong; gets
-    leave to go.
+    Sends None through the pipe when ready, receives the start time, and ends as described in `account`.
     """
     run(_publisher(urls, publications, publishers, due, pipe))
 
@@ -152,7 +146,7 @@ def publisher(
 def sizes_over_time(
     begin: float, initial: dict[str, int], operations: Sequence[dict[str, Any]]
 ) -> list[tuple[float, dict[str, int]]]:
-    """Return the sizes from the beginning on; an operation's are taken to hold from its end."""
+    """Return the layer sizes over time. Each change is dated at the end of its transition."""
     found = [(begin, dict(initial))]
     for one in operations:
         if one["state"] == "done":
@@ -162,12 +156,12 @@ def sizes_over_time(
 
 
 def has_shrunk(sizes: Sequence[tuple[float, dict[str, int]]]) -> bool:
-    """Tell whether there are fewer slices at the end than there once were."""
+    """Return whether the final number of slices is below the maximum."""
     return sum(sizes[-1][1].values()) < max(sum(one.values()) for _, one in sizes)
 
 
 async def watch(admin: Admin, options: argparse.Namespace, begin: float, initial: dict[str, int]) -> None:
-    """Return after options.after seconds; earlier, with --until-shrunk, when it has shrunk and changes no more."""
+    """Wait for `--after` seconds or, with `--until-shrunk`, only until the cluster has finished scaling in."""
     until = time.monotonic() + options.after
     while (left := until - time.monotonic()) > 0:
         if options.until_shrunk:
@@ -179,9 +173,7 @@ async def watch(admin: Admin, options: argparse.Namespace, begin: float, initial
 
 
 def configuration(options: argparse.Namespace, directory: str, policy: Path) -> Config:
-    """Return that of --config, or one slice a layer, with what a benchmark needs: any free ports of loopback, a data
-    directory of its own, a Ray of its own unless --on-ray, the policy as it is run, and no limit of subscriptions.
-    """
+    """Return the `--config` file or a minimal cluster, adapted for benchmarking with free ports and no users."""
     base = Config(metrics=Metrics(enabled=False)) if options.config is None else load_config(options.config)
     limits, each = base.client_limits, -(-options.subscriptions // options.clients)
     return replace(
@@ -199,7 +191,6 @@ def configuration(options: argparse.Namespace, directory: str, policy: Path) -> 
 
 
 async def drive(options: argparse.Namespace, material: Material, policy_path: Path, due: Floats) -> PolicyRun:
-    """Run a cluster under the policy; return what was seen."""
     from actors.launch import launch
 
     policy = quickened(load_policy(policy_path), options.quicken)
@@ -210,7 +201,7 @@ async def drive(options: argparse.Namespace, material: Material, policy_path: Pa
             workers = Workers()
             slowing = None
             try:
-                if options.share < 1:  # or it would size the cluster for the subscribing, on fast cores
+                if options.share < 1:  # otherwise the autoscaler would react to the subscription setup
                     await broker.admin.autoscaler("pause")
                 filters, urls = material.filters, broker.endpoints
                 shares = [filters[place :: options.clients] for place in range(options.clients)]

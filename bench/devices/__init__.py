@@ -1,1 +1,1 @@
-"""`python -m bench.devices`; `command.py` describes the method."""
+"""Benchmark of many small devices, on Kittiwake and other brokers. See `command.py`."""

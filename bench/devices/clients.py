@@ -1,7 +1,4 @@
-"""Minimal clients of MQTT 3.1.1, NATS and STOMP for `bench.devices`.
-
-Ten thousand of them share a process, and the processor with the broker; a client library would cost more than it.
-"""
+"""Minimal MQTT 3.1.1, NATS and STOMP clients. Full client libraries would use more CPU than the broker under test."""
 
 from __future__ import annotations
 
@@ -16,12 +13,10 @@ CONNECT, CONNACK, PUBLISH, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x82, 0x90
 
 
 class DeviceClient(asyncio.Protocol, ABC):
-    """One connection. take: called with the payloads that arrive. qos: of its publications, with MQTT.
-
-    FILTERS: whether the broker applies a condition on the content; else subscribers get everything.
-    """
+    """A connection to a broker, which passes received payloads to the callback `take`."""
 
     FILTERS = False
+    """Whether the broker filters by content. If not, subscribers receive everything."""
 
     def __init__(self, name: str, qos: int = 0, take: Callable[[list[bytes]], None] | None = None) -> None:
         self.name = name
@@ -32,7 +27,6 @@ class DeviceClient(asyncio.Protocol, ABC):
         self._rest = b""
 
     async def connect(self, port: int) -> None:
-        """Connect to a port of loopback, and log in."""
         self.transport, _ = await asyncio.get_running_loop().create_connection(lambda: self, "127.0.0.1", port)
         await self.request(self.login())
 
@@ -43,26 +37,25 @@ class DeviceClient(asyncio.Protocol, ABC):
         await asyncio.wait_for(self._answered.wait(), 60)
 
     def data_received(self, data: bytes) -> None:
-        """Hand on the payloads of complete messages."""
         payloads, self._rest = self._cut(self._rest + data)
         if payloads and self._take is not None:
             self._take(payloads)
 
     @abstractmethod
     def login(self) -> bytes:
-        """Return the first message."""
+        """Encode the login request."""
 
     @abstractmethod
     def subscription(self, condition: str) -> bytes:
-        """Return the request for the readings of all devices. condition: on their content; "" for none."""
+        """Encode a subscription to all devices, with a content filter unless `condition` is empty."""
 
     @abstractmethod
     def publication(self, payload: bytes, no2: int) -> bytes:
-        """Return the message that publishes a payload, which has this value."""
+        """Encode a publication. `no2` repeats the payload's value for brokers that filter on headers."""
 
     @abstractmethod
     def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
-        """Return the payloads of the complete messages, and the rest; take note of answers."""
+        """Parse complete messages and signal any replies. Return the payloads and the unparsed bytes."""
 
 
 def _packet(kind: int, body: bytes) -> bytes:
@@ -107,13 +100,13 @@ class MosquittoClient(DeviceClient):
 
 
 class KittiwakeClient(MosquittoClient):
-    """MQTT 3.1.1, with the condition in front of the topics."""
+    """An MQTT 3.1.1 client that puts its content filter in a `where/` topic prefix."""
 
     FILTERS = True
 
 
 class NatsClient(DeviceClient):
-    """Core NATS. A PING behind a request shows when that is done."""
+    """A core NATS client. Each request is followed by a PING, whose PONG confirms the request."""
 
     def login(self) -> bytes:
         return b'CONNECT {"verbose": false}\r\nPING\r\n'
@@ -134,7 +127,7 @@ class NatsClient(DeviceClient):
 
 
 class ActiveMqClient(DeviceClient):
-    """STOMP, with the condition as a selector. Selectors see headers alone, so a device repeats its value in one."""
+    """A STOMP client that filters with selectors. Selectors see only headers, so the value is repeated in a header."""
 
     FILTERS = True
 

@@ -1,21 +1,19 @@
-"""Small devices, each with a connection and one reading at a time: Kittiwake beside other brokers, in one run.
+"""Compare Kittiwake with other brokers under many small devices that each send one reading at a time.
 
-    uv run python -m bench.devices --clients 10000                                  # a reading a second each
-    uv run python -m bench.devices --clients 10000 --rates 5000 10000 15000 20000   # the highest rate
-    uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # subscriptions on the content
+    uv run python -m bench.devices --clients 10000 --rates 5000 10000 15000 20000   # find the highest rate
+    uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # content filters
 
-The devices take turns at an even pace. One client subscribes to all readings, with QoS 0; with --filters there are so
-many, each for its own range of a value. Kittiwake and ActiveMQ (selectors, over STOMP) filter in the broker. Mosquitto
-and NATS send everything to every subscriber, which filters for itself; all subscribers are one Python process.
+One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
+Kittiwake and ActiveMQ filter in the broker. With Mosquitto and NATS, the subscribers filter, all in one Python process.
+Each installed broker is warmed up and then measured at increasing rates until it falls behind.
 
-Each broker is warmed up, then measured at each rate until it falls behind. One that is not installed is left out.
+    cpu_us          CPU time per publication of the broker, its connection process and the subscribers
+    delay_ms        latency from the scheduled send time; devices send up to 2 ms late
+    missing, wrong  lost readings; duplicated or misrouted readings
+    highest_rate    the highest rate with no loss and a p99 latency below 20 ms
+    connection_kb   memory growth of the connection process per device
 
-cpu_us:         processor time for a publication: of the broker (Kittiwake's four slices), of its process that has the
-                connections, and of the subscribers. times_mosquitto: the first, divided by Mosquitto's.
-delay_ms:       from when a reading was due until its subscriber has it; the devices send up to 2 ms late.
-missing, wrong: readings that did not come; that came twice, or to another subscriber.
-highest_rate:   of the rates, the highest at which all came and p99 was below 20 ms.
-connection_kb:  resident memory by which the process with the connections has grown after the warm-up, for each device.
+The exit status is 1 if Kittiwake delivered a wrong reading, or lost one at the lowest rate.
 """
 
 from __future__ import annotations
@@ -40,13 +38,12 @@ from cluster.config import Flow
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
 BEHIND_MS = 200
-"""A broker with this median delay has fallen behind, and is not tried at higher rates."""
+"""A broker whose median latency exceeds this is not tested at higher rates."""
 
 Figures = dict[str, Any]
 
 
 async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: float) -> Figures:
-    """Have the devices publish; return the figures."""
     groups = {"broker": broker.pids, "connections": broker.pids[:1], "subscribers": [workers.pids["subscribers"]]}
     total = max(round(rate * seconds), 1)
     before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
@@ -65,7 +62,7 @@ async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: 
 
 
 async def load(broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace) -> Figures:
-    """Measure one broker: the figures at the lowest rate, and under "rates" those at each one."""
+    """Measure one broker. Return the results at the lowest rate, with those of all rates under "rates"."""
     workers = Workers()
     rates: dict[int, Figures] = {}
     try:
@@ -93,7 +90,6 @@ async def load(broker: RunningBroker, kind: type[DeviceClient], options: argpars
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Figures]:
-    """Run the brokers, one after the other; return the figures of each."""
     found = {}
     for name in options.beside:
         if command_of(name) is None:
@@ -129,7 +125,6 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if Kittiwake has delivered a wrong reading, or missed one at the lowest rate."""
     options = _options(arguments)
     allow_open_files()
     with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory, contextlib.redirect_stdout(sys.stderr):

@@ -1,4 +1,4 @@
-"""The two processes of `bench.devices`: the devices, and their subscribers. Each ends with the order None."""
+"""The device and subscriber processes of `bench.devices`. Each exits when it receives None on its pipe."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from bench.common.process import run
 from bench.devices.clients import DeviceClient
 
 CONNECTING = 100
-"""Clients that log in at a time."""
+"""The number of concurrent logins."""
 TURN_S = 0.002
-"""Devices that are due within this time send together."""
+"""The interval at which the device process sends all readings that are due."""
 LAST_S = 5.0
-"""What is underway at the end has so long to arrive."""
+"""How long to wait for readings in flight after the load ends."""
 VALUES = 100_000
-"""A reading's `no2` is below this. The filters divide the range among them, so each reading matches one."""
+"""The exclusive upper bound of `no2`. The filters partition this range, so each reading matches exactly one."""
 STRIDE = 61_803
-"""From one reading's `no2` to the next; by the golden ratio, so that values are spread evenly."""
+"""The increment between consecutive `no2` values. The golden ratio spreads them evenly."""
 
 
 class DeviceReading(msgspec.Struct, gc=False):
-    """What subscribers read of a payload. due: when it was to be sent, on the monotonic clock; unique."""
+    """A decoded payload. `due` is the scheduled send time, which also identifies the reading."""
 
     due: float
     no2: int
@@ -56,12 +56,12 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pi
 
 
 def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
-    """Send None when all devices are connected, and after each order: (publications a second, how many)."""
+    """Run the device process. It sends None once connected, and again after executing each (rate, count) command."""
     run(_devices(kind, port, count, qos, pipe))
 
 
 class DeviceTally:
-    """What the subscribers got. delays: in seconds, by reading. wrong: readings that came twice or unasked."""
+    """The latency of each received reading in seconds, and the count of duplicated or misrouted readings."""
 
     def __init__(self, *, is_filtered: bool) -> None:
         self._is_filtered = is_filtered
@@ -69,7 +69,7 @@ class DeviceTally:
         self.wrong = 0
 
     def take(self, wanted: range, payloads: list[bytes]) -> None:
-        """Count what has come to the subscriber that wants these values."""
+        """Record the payloads received by a subscriber whose filter is the range `wanted`."""
         now_s = time.monotonic()
         for reading in map(_decode, payloads):
             if reading.no2 in wanted:
@@ -98,6 +98,5 @@ async def _subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: 
 
 
 def subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: Connection) -> None:
-    """Send None when all have subscribed. An order says how many readings were published since the last one; its
-    answer is their delays, ascending, and how many were wrong."""
+    """Run the subscriber process. It answers each expected count with the sorted latencies and the error count."""
     run(_subscribers(kind, port, filters, pipe))

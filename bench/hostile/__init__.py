@@ -1,1 +1,1 @@
-"""`python -m bench.hostile`; `command.py` describes the method."""
+"""Benchmark of the effect of misbehaving clients. See `command.py`."""

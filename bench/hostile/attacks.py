@@ -1,10 +1,7 @@
-"""What a hostile client can do to a connection point, as short scripts that each own their sockets.
+"""Misbehaving clients for testing a connection point. They bypass the SDK, which would reject most of this input.
 
-Every attack is bounded in connections, bytes and time, talks to one address, and returns how each of its connections
-ended: the code of the Bye that came, `closed` or `reset` without one, `left` when the attacker went first, `held` when
-it was still open at the end, `no login` when the connection point would not let it in.
-
-They speak the wire format and not the SDK, which would refuse most of this.
+Each attack targets one address and is bounded in connections, bytes and time. It counts how its connections ended: with
+a Bye code, `closed` or `reset` by the broker, `left` by the client, still `held` at the end, or with `no login`.
 """
 
 from __future__ import annotations
@@ -43,15 +40,15 @@ from cluster.wire.frames import (
 )
 
 CONCURRENT = 64
-"""Connections of one attack that are open at once, but for those that are meant to stay."""
+"""The maximum number of concurrent connections per attack, unless the attack holds its connections open."""
 PATIENCE_S = 15.0
-"""How long a connection waits for the broker to end it; above every deadline of the default limits."""
+"""How long to wait for the broker to close a connection. This exceeds all of the broker's default timeouts."""
 MEGABYTE = 1 << 20
 
 
 @dataclass
 class Tally:
-    """How the connections of one attack ended, and what else came back."""
+    """Counts of one attack's connection outcomes, rejected publications and refused requests."""
 
     ends: Counter[str] = field(default_factory=Counter)
     rejected: int = 0
@@ -60,7 +57,7 @@ class Tally:
 
 
 class Wire:
-    """One hostile connection."""
+    """A raw client connection that records its outcome in a Tally."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tally: Tally) -> None:
         self._reader = reader
@@ -72,7 +69,7 @@ class Wire:
         self.acknowledged = self.credit_upto = 0
 
     async def send(self, data: bytes) -> bool:
-        """Write and wait until the socket takes more; False when the connection is gone."""
+        """Write and drain the data. Return False if the connection is closed."""
         try:
             self._writer.write(data)
             self._tally.sent_bytes += len(data)
@@ -82,7 +79,7 @@ class Wire:
         return not self._reader.at_eof()
 
     async def login(self, client_id: str, window: int = 1024) -> bool:
-        """Say Hello; False when the answer is not Welcome."""
+        """Send Hello and return whether the broker replied with Welcome."""
         instance = random.getrandbits(63)
         await self.send(encode_frame(Hello(VERSION, client_id, instance, window)))
         with contextlib.suppress(TimeoutError, OSError):
@@ -92,7 +89,7 @@ class Wire:
         return self.welcome is not None
 
     async def _take(self) -> bool:
-        """Read once; False at the end of the stream."""
+        """Read and process the available frames. Return False at EOF."""
         data = await self._reader.read(65536)
         try:
             for body in self._frames.feed(data):
@@ -110,11 +107,11 @@ class Wire:
                     case _:
                         pass
         except CodecError:
-            self._bye = "damaged"  # the broker's own frames must never be
+            self._bye = "damaged"  # the broker must never send a malformed frame
         return bool(data)
 
     async def acknowledgement(self, upto: int) -> bool:
-        """Wait until everything up to this sequence is acknowledged; False when the connection ends before."""
+        """Wait until sequence `upto` is acknowledged. Return False on a timeout or disconnect."""
         with contextlib.suppress(TimeoutError, OSError):
             async with asyncio.timeout(PATIENCE_S):
                 while self.acknowledged < upto and await self._take():
@@ -122,14 +119,14 @@ class Wire:
         return self.acknowledged >= upto
 
     async def ending(self, patience_s: float = PATIENCE_S, *, answer: bool = False) -> None:
-        """Wait until the broker ends the connection, and count how. answer: keep the heartbeat up."""
+        """Wait for the broker to close the connection, and record the outcome. With `answer`, keep sending Pong."""
         try:
             async with asyncio.timeout(patience_s):
                 while await self._take():
                     if answer:
                         await self.send(encode_frame(Pong()))
             end = self._bye or "closed"
-        except TimeoutError:  # an OSError too, so it comes first
+        except TimeoutError:  # a subclass of OSError, so it must come first
             end = "held"
         except OSError:
             end = self._bye or "reset"
@@ -137,14 +134,14 @@ class Wire:
         self._writer.transport.abort()
 
     def leave(self, end: str = "left") -> None:
-        """Cut the connection from this side and count it."""
+        """Abort the connection and record the outcome."""
         self._tally.ends[end] += 1
         self._writer.transport.abort()
 
 
 @dataclass
 class Attack:
-    """The means of one attack. seconds: how long it may last. scale: of the full number of connections."""
+    """The target and settings of one attack. `scale` multiplies its default number of connections."""
 
     host: str
     port: int
@@ -154,11 +151,10 @@ class Attack:
     tally: Tally = field(default_factory=Tally)
 
     def count(self, full: int) -> int:
-        """Return how many of the full number to make."""
         return max(1, math.ceil(full * self.scale))
 
     async def open(self, *, receive_buffer: int | None = None) -> Wire:
-        """Connect. receive_buffer: bytes that the kernel keeps for us, small for those that will not read."""
+        """Open a connection. `receive_buffer` sets SO_RCVBUF."""
         loop = asyncio.get_running_loop()
         plain = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         plain.setblocking(False)
@@ -169,7 +165,7 @@ class Attack:
         return Wire(reader, writer, self.tally)
 
     async def paced(self, works: Iterable[Callable[[], Awaitable[None]]], total: int, *, stay: bool = False) -> None:
-        """Start one piece of work after the other, evenly over the attack's time. stay: any number at once."""
+        """Start the tasks at even intervals over the attack's duration. `stay` lifts the concurrency limit."""
         room = asyncio.Semaphore(total if stay else CONCURRENT)
         begin = time.monotonic()
 
@@ -194,7 +190,7 @@ class Attack:
 
 
 async def random_bytes(attack: Attack) -> None:
-    """10,000 strings of random bytes, a connection each: a third as they are, a third framed, a third after login."""
+    """Send random bytes on 10,000 connections: a third unframed, a third framed, and a third framed after login."""
     total = attack.count(10_000)
 
     async def one(place: int) -> None:
@@ -205,7 +201,7 @@ async def random_bytes(attack: Attack) -> None:
             return
         await wire.send(data if place % 3 == 0 else framed(data))
         if place % 3 == 0 and (len(data) < 4 or int.from_bytes(data[:4], "little") <= 4096):
-            wire.leave()  # an unfinished frame: the cut ones look at that
+            wire.leave()  # an incomplete frame, which the `cut_and_*` attacks cover
         else:
             await wire.ending()
 
@@ -213,7 +209,6 @@ async def random_bytes(attack: Attack) -> None:
 
 
 def framed(body: bytes) -> bytes:
-    """Return the body with its length in front."""
     return struct.pack("<I", len(body)) + body
 
 
@@ -232,7 +227,7 @@ def every_frame() -> list[Frame]:
 
 
 def _cuts() -> Iterator[tuple[bool, bytes]]:
-    """Every frame type cut after every byte; whether it comes after login."""
+    """Yield (needs login, bytes) for every truncation of every frame type."""
     for frame in every_frame():
         data = encode_frame(frame)
         for end in range(1, len(data)):
@@ -259,23 +254,23 @@ async def _all_cuts(attack: Attack, *, hold: bool) -> None:
 
 
 async def cut_and_closed(attack: Attack) -> None:
-    """Each frame type cut after every byte, and the connection closed."""
+    """Send every truncation of every frame type, and close the connection."""
     await _all_cuts(attack, hold=False)
 
 
 async def cut_and_held(attack: Attack) -> None:
-    """Each frame type cut after every byte, and the connection held open."""
+    """Send every truncation of every frame type, and keep the connection open."""
     await _all_cuts(attack, hold=True)
 
 
 async def huge_first_frame(attack: Attack) -> None:
-    """100 MB announced and sent in the first frame, on 100 sockets."""
+    """Send a 100 MB first frame on each of 100 connections."""
     size = 100 * MEGABYTE
     piece = bytes(65536)
 
     async def one() -> None:
         wire = await attack.open()
-        # What the broker says is read at once: a write that fails would throw it away.
+        # Read concurrently, because a failed write would discard the broker's reply.
         ending = asyncio.ensure_future(wire.ending())
         going = await wire.send(struct.pack("<I", size))
         sent = 0
@@ -290,7 +285,7 @@ async def huge_first_frame(attack: Attack) -> None:
 
 
 async def silent(attack: Attack) -> None:
-    """700 connections that say nothing, and 50 that say a byte of Hello now and then."""
+    """Open 700 idle connections, and 50 that send Hello one byte at a time."""
     hello = encode_frame(Hello(VERSION, "drip", 1, 1024))
     patience_s = attack.seconds if attack.scale < 1 else PATIENCE_S
 
@@ -316,7 +311,7 @@ async def silent(attack: Attack) -> None:
 
 
 async def _logged_in(attack: Attack, full: int, work: Callable[[Wire, int], Awaitable[None]], name: str) -> None:
-    """Run `work` on `full` connections that have logged in; it leaves them open or counts their end itself."""
+    """Run `work` on up to `full` logged-in connections. `work` must record each connection's outcome."""
 
     async def one(place: int) -> None:
         wire = await attack.open()
@@ -330,14 +325,14 @@ async def _logged_in(attack: Attack, full: int, work: Callable[[Wire, int], Awai
 
 
 async def bombs(attack: Attack) -> None:
-    """1 MB of empty maps, of empty arrays, deep nesting, a count of 4 milliards: as frames, on 100 connections."""
+    """Send msgpack bombs on 100 connections: 1 MB of empty containers, deep nesting, or a length of 4 billion."""
     size = MEGABYTE - 16
     bodies = [
         b"\xdd" + struct.pack(">I", size) + b"\x80" * size,
         b"\xdd" + struct.pack(">I", size) + b"\x90" * size,
         b"\x91" * size + b"\xc0",
         b"\xdd\xff\xff\xff\xff",
-        b"\x95\x02" + b"\xdd" + struct.pack(">I", size) + b"\x80" * size,  # in the place of Publish.first_sequence
+        b"\x95\x02" + b"\xdd" + struct.pack(">I", size) + b"\x80" * size,  # in the field Publish.first_sequence
     ]
 
     async def work(wire: Wire, place: int) -> None:
@@ -348,7 +343,7 @@ async def bombs(attack: Attack) -> None:
 
 
 def bad_publications() -> list[bytes]:
-    """Return publications that are not well-formed or over a limit."""
+    """Return publications that are malformed or exceed a limit."""
     pack = msgpack.packb
     deep: object = 1
     for _ in range(400):
@@ -369,7 +364,7 @@ def bad_publications() -> list[bytes]:
         pack({f"a{number}": number for number in range(257)}),
         pack({"x": 1, "y": 2})[:-1],
         pack({"x": 1}) + b"\x00",
-        b"\x82\xa1x\x01\xa1x\x02",  # a key twice: the last wins
+        b"\x82\xa1x\x01\xa1x\x02",  # a duplicate key: the last value wins
         b"\x81\xa1\xff\x01",  # not UTF-8
         b"\xc1",
         b"",
@@ -382,7 +377,7 @@ def bad_publications() -> list[bytes]:
 
 
 async def bad_publications_attack(attack: Attack) -> None:
-    """NaN, nesting, wrong types, huge values: each alone, all in a frame, and 1 MB in one; on 60 connections."""
+    """Publish malformed and oversized publications, singly and in batches, on 60 connections."""
     bad = bad_publications()
     runs: list[list[bytes]] = [[one] for one in bad]
     runs += [bad, [b"\x80" * (MEGABYTE - 64)], [b"\xc1"] * 8000, [b""] * 8000, [b"\x80"] * 8000]
@@ -390,7 +385,7 @@ async def bad_publications_attack(attack: Attack) -> None:
     async def work(wire: Wire, place: int) -> None:
         sequence = 1
         for whole in [runs[(place + step) % len(runs)] for step in range(4)]:
-            run = whole[: wire.credit_upto - sequence + 1]  # with more it would be cut off, at no cost to anybody
+            run = whole[: wire.credit_upto - sequence + 1]  # exceeding the credit would only cause a disconnect
             if not run:
                 break
             lengths = struct.pack(f"<{len(run)}I", *map(len, run))
@@ -404,7 +399,7 @@ async def bad_publications_attack(attack: Attack) -> None:
 
 
 async def over_credit(attack: Attack) -> None:
-    """Publishing without looking at the credit, in messages and in bytes, on 40 connections."""
+    """Publish beyond the message and byte credit on 40 connections."""
     small = msgpack.packb({"attack": True})
     large = msgpack.packb({"attack": "s" * 60_000})
 
@@ -424,7 +419,7 @@ async def over_credit(attack: Attack) -> None:
 
 
 async def absurd_numbers(attack: Attack) -> None:
-    """Subscription numbers and counts below 0, at and beyond every edge, on 100 connections."""
+    """Send negative, boundary and out-of-range ids and counts on 100 connections."""
     edge = 1 << 20
     frames: list[Frame] = [
         Subscribe(1, -1, "attack > 1", "block"),
@@ -451,7 +446,7 @@ async def absurd_numbers(attack: Attack) -> None:
 
 
 def costly_filters() -> list[str]:
-    """Return filters at and beyond the limits: depth, predicates, lists, conjunctions, patterns, text."""
+    """Return filters that reach or exceed the limits on depth, predicates, lists, conjunctions, patterns and length."""
     pairs = " and ".join(f"(a{number} > 1 or b{number} < 2)" for number in range(10))
     values = ", ".join(f'"v{number}"' for number in range(256))
     return [
@@ -475,7 +470,7 @@ def costly_filters() -> list[str]:
 
 
 async def costly_filters_attack(attack: Attack) -> None:
-    """Filters at and beyond the limits, 50 on each of 20 connections, opened, replaced and closed again."""
+    """Subscribe to 50 expensive filters on each of 20 connections, reusing subscription ids."""
     filters = costly_filters()
 
     async def work(wire: Wire, place: int) -> None:
@@ -492,7 +487,7 @@ async def costly_filters_attack(attack: Attack) -> None:
 
 
 async def never_reads(attack: Attack) -> None:
-    """20 connections that ask and never read: refusals, publications' answers, and the victim's own publications."""
+    """Provoke error replies, acknowledgements and notifications on 20 connections that never read."""
     bad = encode_frame(Subscribe(1, 0, "(", "block")) * 500
     lengths = struct.pack("<1000I", *[1] * 1000)
 
@@ -535,7 +530,7 @@ async def never_reads(attack: Attack) -> None:
 
 
 async def taken_over(attack: Attack) -> None:
-    """One client id that logs in 300 times in a row without leaving."""
+    """Log in 300 times with the same client id, without disconnecting."""
 
     async def one() -> None:
         wire = await attack.open()
@@ -562,4 +557,4 @@ ATTACKS: dict[str, tuple[float, Callable[[Attack], Awaitable[None]]]] = {
     "never reads": (1.5, never_reads),
     "taken over": (0.5, taken_over),
 }
-"""Name -> its share of the time, and the attack."""
+"""Each attack's relative duration and function, by name."""

@@ -1,21 +1,14 @@
-"""What hostile clients cost the others: a victim's delays, and the roles' memory, without and under attack.
+"""Measure a normal client's latency and the broker's memory use while hostile clients attack.
 
     uv run python -m bench.hostile --seconds 60 --json
 
-Starts a cluster as in configs/local.yaml, on any free port, without a matched output: joining its segments takes some
-20 MB of an exit point now and then, attack or not. A victim publishes at a fixed rate, open loop; a victim
-subscriber notes when each publication arrives, its delay counted from when it was due. The attacks of
-`bench.hostile.attacks`
-run one after the other, each after as long a time without any, from one process that gives way: so what is measured is
-the broker and not the generator beside it, and whatever else the machine does falls on both kinds of time alike.
-Meanwhile a fresh client logs in twice a second.
+Starts the cluster of configs/local.yaml without matched output, whose segment merges would distort the memory results.
+A victim publishes to one subscriber at a fixed rate, and a new client logs in twice per second. The attacks run in
+sequence from a low-priority process, each after a quiet period of the same length.
 
-cheap: the figures of the attacks that cost a stranger next to nothing: random bytes, every type of frame cut at every
-byte, 100 MB in the first frame. The victim's p99 under them, that of the undisturbed times before each of them, and the
-largest growth of any role. Each p99_ratio is that of an attack and the time before it.
-
-rss_growth_mb is the largest resident size of a role seen under attack, less the one at its beginning. The exit status
-is 1 if the victim lost or doubled anything.
+`p99_ratio` compares the victim's latency during an attack with the quiet period before it. `rss_growth_mb` is a slice's
+peak memory growth during an attack. `cheap` summarises the attacks that cost an attacker almost nothing. The exit
+status is 1 if any of the victim's notifications was lost, duplicated or out of order.
 """
 
 from __future__ import annotations
@@ -47,21 +40,18 @@ from cluster import connect
 from cluster.errors import KittiwakeError
 
 QUIET_S = 10.0
-"""Without a notification for so long, what is missing is lost."""
+"""Missing notifications count as lost once none has arrived for this long."""
 WARM_UP_S = 2.0
 SETTLE_S = 0.5
-"""After an attack: what it has left behind is dealt with in its own time, not in the next undisturbed one."""
+"""Time added to each attack, so that the broker's cleanup is not counted in the next quiet period."""
 CHEAP = ("random bytes", "cut and closed", "cut and held", "100 MB first frame")
 SAMPLE_S = 0.1
 KNOCK_S = 0.5
 NICE = 10
 
 
-# The victims ---------------------------------------------------------------------------------------------------------
-
-
 async def _publish(url: str, rate: float, pipe: Connection) -> None:
-    """Publish on schedule until told to stop."""
+    """Publish at a fixed rate until a message arrives on the pipe."""
     async with connect(url, client_id="victim-publisher") as client:
         due_times = array("d")
         gc.freeze()
@@ -78,7 +68,6 @@ async def _publish(url: str, rate: float, pipe: Connection) -> None:
 
 
 def publisher(url: str, rate: float, pipe: Connection) -> None:
-    """The victim publisher's process."""
     run(_publish(url, rate, pipe))
 
 
@@ -100,17 +89,13 @@ async def _subscribe(url: str, pipe: Connection) -> None:
         wanted: int = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
         while len(numbers) < wanted and (not times or time.monotonic() - times[-1] < QUIET_S):
             await asyncio.sleep(0.02)
-        await asyncio.sleep(0.2)  # doubles, if any, arrive as well
+        await asyncio.sleep(0.2)  # wait for possible duplicates
         reading.cancel()
         pipe.send((numbers.tobytes(), times.tobytes(), sum(client.dropped.values()), client.reconnections))
 
 
 def subscriber(url: str, pipe: Connection) -> None:
-    """The victim subscriber's process."""
     run(_subscribe(url, pipe))
-
-
-# The attackers -------------------------------------------------------------------------------------------------------
 
 
 async def _attack(
@@ -135,37 +120,33 @@ async def _attack(
 def attacker(
     address: tuple[str, int], names: list[str], seconds: float, scale: float, seed: int, pipe: Connection
 ) -> None:
-    """The attackers' process."""
+    """Run the attacks in a low-priority process."""
     os.nice(NICE)
     give_way()
     run(_attack(address, names, seconds, scale, seed, pipe))
 
 
-# Measuring -----------------------------------------------------------------------------------------------------------
-
-
 class Sampler:
-    """The roles' resident sizes over time. `rows`: (when, megabytes per role)."""
+    """Samples the slices' resident memory. Each row is (time, megabytes by slice)."""
 
     def __init__(self, pids: dict[str, int]) -> None:
         self.pids = pids
         self.rows: list[tuple[float, dict[str, float]]] = []
 
     async def run(self) -> None:
-        """Sample until cancelled."""
         while True:
             self.rows.append((time.monotonic(), {name: rss_mb(pid) for name, pid in self.pids.items()}))
             await asyncio.sleep(SAMPLE_S)
 
     def growth(self, begin: float, end: float) -> dict[str, float]:
-        """Return, per role, the largest size between two times less the last one before."""
+        """Return each slice's peak memory in the interval minus its memory at the start."""
         base = [sizes for when, sizes in self.rows if when <= begin][-1]
         seen = [sizes for when, sizes in self.rows if begin <= when <= end] or [base]
         return {name: round(max(sizes[name] for sizes in seen) - base[name], 2) for name in self.pids}
 
 
 class Knocker:
-    """A new client that logs in, asks for something and leaves, again and again."""
+    """Repeatedly measures how long a new client takes to log in and subscribe."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -173,7 +154,6 @@ class Knocker:
         self.failures: list[str] = []
 
     async def run(self) -> None:
-        """Knock until cancelled."""
         for number in range(1 << 30):
             begin = time.monotonic()
             try:
@@ -186,14 +166,12 @@ class Knocker:
 
 
 def quantiles(delays_ms: NDArray[np.float64] | list[float]) -> dict[str, float | None]:
-    """Return p50, p99 and the maximum."""
     if not len(delays_ms):
         return {"p50": None, "p99": None, "max": None}
     return {name: round(float(np.quantile(delays_ms, q)), 3) for name, q in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))}
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run one measurement, with its data in `directory`, and return its figures."""
     import msgspec
 
     from actors.launch import launch
@@ -230,7 +208,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         args = ((host, int(port)), names, options.seconds / 2, options.scale, options.seed, theirs)
         enemy = context.Process(target=attacker, args=args, daemon=True)
         enemy.start()
-        await told(attack_pipe)  # its start is not a part of the attack
+        await told(attack_pipe)  # exclude the process's startup from the measurement
         await asyncio.sleep(WARM_UP_S)
         sampler = Sampler({f"{row['layer']} {row['slot']}": row["pid"] for row in (await broker.status())["members"]})
         knocker = Knocker(url)
@@ -328,7 +306,6 @@ def _ratio(during: float | None, before: float | None) -> float | None:
 
 
 def table(figures: dict[str, Any]) -> Iterable[str]:
-    """Return the figures as lines for people."""
     yield f"{'attack':20} {'connections':>11}  {'p99 ms before, in it':>20}  {'RSS growth, MB':28}  how they ended"
     for name, row in figures["attacks"].items():
         role, growth = max(row["rss_growth_mb"].items(), key=lambda item: item[1])
@@ -342,7 +319,6 @@ def table(figures: dict[str, Any]) -> Iterable[str]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if the victim lost or doubled anything."""
     parser = argparse.ArgumentParser(prog="bench.hostile", description=__doc__.partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=60.0, help="half of it undisturbed, half under attack")
     parser.add_argument("--rate", type=float, default=500.0, help="the victim's publications per second")

@@ -1,1 +1,1 @@
-"""`python -m bench.overload`; `command.py` describes the method."""
+"""Benchmark of a cluster under overload. See `command.py`."""

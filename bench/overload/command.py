@@ -1,24 +1,18 @@
-"""Overload: what the cluster does with half as much again as it can, and how soon it is as before.
+"""Measure throughput, memory and recovery time when the load is 1.5 times the cluster's capacity.
 
     uv run python -m bench.overload --seconds 300 --json
 
-Four phases: closed loop for `--calibrate` seconds, of which the second half's acknowledgements a second are the
-capacity K; 50 % of K for `--calm` seconds; 150 % of K for `--seconds`; and 50 % again for `--after`. All loads but the
-first are open loop; what flow control keeps at the source beyond a client's backlog is given up there and counted as
-refused (bench/overload/load.py). Delays are those of acknowledgements, from when a batch was due. The capacity is that
-of this benchmark's own publishers and subscribers together with the cluster on one machine: they share its processors.
+A closed-loop phase measures the capacity K, with the load generators on the same machine. Open-loop phases at 50 %, 150
+% and 50 % of K follow. Publishers discard publications when their backlog is full, and count them as refused. Latency
+is the time from the scheduled send to the acknowledgement.
 
-offered_ratio: what was due during the overload and dealt with, offered or refused, over K: the publishers may be too
-               slow to make so much.
-goodput_ratio: acknowledgements a second during the overload, over K.
-normal_s:      from the end of the overload until the delays' p99 of every further second is within twice that of the
-               calm phase, or within 20 ms of it.
-rss_mb:        of each role by pid: at the end of the calm phase, the largest in the first and in the second half of
-               the overload, and at the end. rss_growth_mb: the largest growth from the one half to the other.
-lost, doubled, out_of_order, oracle_differences: of all that was acknowledged, against brute force.
+    offered_ratio  the generated load during overload, including refused publications, divided by K
+    goodput_ratio  acknowledgements per second during overload, divided by K
+    normal_s       time after the overload until p99 latency stays within 2 times, or 20 ms, of its earlier value
+    rss_growth_mb  the largest growth in a slice's peak memory between the two halves of the overload
 
-The exit status is 1 if any of the last line is not 0, or if something was not acknowledged; with `--bars` also when the
-goodput is below 90 %, RSS grows by more than 5 % and 16 MB from half to half, or it takes more than 30 s to be normal.
+The exit status is 1 if any publication is unacknowledged or delivered incorrectly. With `--bars` it is also 1 if
+goodput is below 90 %, memory grows by more than both 5 % and 16 MB, or recovery takes more than 30 s.
 """
 
 from __future__ import annotations
@@ -56,7 +50,7 @@ Samples = list[tuple[float, dict[str, float]]]
 
 
 def acknowledgements(batches: Batches, publishers: int, total: int) -> tuple[Floats, Floats]:
-    """Return when each publication was due and acknowledged, by its number."""
+    """Return the scheduled send time and the acknowledgement time of each publication."""
     publisher = np.frombuffer(batches.publisher, np.uint16).astype(np.int64)
     first = np.frombuffer(batches.first, np.uint64).astype(np.int64)
     counts = np.frombuffer(batches.count, np.uint32).astype(np.int64)
@@ -69,10 +63,7 @@ def acknowledgements(batches: Batches, publishers: int, total: int) -> tuple[Flo
 
 
 def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms: float) -> float | None:
-    """Return the seconds from the beginning of the phase until every further second is as the calm phase was.
-
-    None when the last one is not.
-    """
+    """Return the seconds into the phase after which p99 latency stays normal, or None if it never does."""
     limit_ms = max(NORMAL_FACTOR * calm_p99_ms, calm_p99_ms + NORMAL_MS)
     normal: float | None = 0.0
     for second in range(int(phase.end - phase.begin)):
@@ -88,7 +79,7 @@ def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms:
 
 
 def sizes(samples: Samples, calm: Phase, over: Phase) -> tuple[dict[str, dict[str, float]], float, bool]:
-    """Return the roles' resident sizes, the largest growth within the overload, and whether all are bounded."""
+    """Return each slice's memory use, the largest growth during overload, and whether all growth is within limits."""
     half = (over.begin + over.end) / 2
     found: dict[str, dict[str, float]] = {}
     growth, bounded = 0.0, True
@@ -120,7 +111,6 @@ async def _sample(pids: dict[str, int], samples: Samples) -> None:
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run a cluster through the phases; return the figures."""
     from actors.launch import launch
     from cluster.config import ClientPort, Config, Layers
 
@@ -229,11 +219,10 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 
 WRONG = ("lost", "doubled", "out_of_order", "oracle_differences", "unacknowledged", "lost_roles", "trouble")
-"""Of these there must be none."""
+"""Result keys that must be zero or empty for the run to pass."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was wrong."""
     parser = argparse.ArgumentParser(prog="bench.overload", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=300.0, help="of overload")
     parser.add_argument("--factor", type=float, default=1.5, help="of the capacity, during the overload")

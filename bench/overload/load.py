@@ -1,10 +1,8 @@
-"""The publishers of the overload: phases of open or closed loop, in rounds, timed by the batch.
+"""The publishers of the overload benchmark, which run open-loop and closed-loop phases.
 
-A round is one publication of every publisher. Open loop: so many rounds are due by the clock. What is due while
-`BACKLOG` publications of a publisher wait for their acknowledgements is given up at the source and counted as refused,
-as a sensor would that has nowhere to keep it: flow control has reached it. Closed loop: as many as the window takes.
-
-Publication i is of publisher i % publishers; refused ones have no number.
+A round is one publication from every publisher. In an open-loop phase, rounds are scheduled by the clock, and are
+discarded and counted as refused while a publisher has BACKLOG unacknowledged publications. Publication i belongs to
+publisher i % publishers; refused publications are not numbered.
 """
 
 from __future__ import annotations
@@ -24,31 +22,27 @@ from cluster.errors import KittiwakeError
 
 TICK_S = 0.005
 BATCH = 256
-"""Rounds that are offered at once; one frame's worth, so that batches keep their order."""
+"""The maximum rounds per batch. A batch fits in one frame, so batches stay in order."""
 BACKLOG = 16_384
-"""Twice the default window: more than that would wait in the client alone."""
+"""The maximum number of unacknowledged publications per publisher: twice the default publish window."""
 
 
 @dataclass
 class Batches:
-    """What was published, a row a batch of one publisher. acknowledged: infinite when it never was.
-
-    first: the round of its first publication. due: of the whole batch; from the schedule, or when it was offered.
-    """
+    """Packed columns with one row per published batch."""
 
     publisher: bytes
     first: bytes
+    """The round of the batch's first publication."""
     count: bytes
     due: bytes
     acknowledged: bytes
+    """The acknowledgement time, or infinity if there was none."""
 
 
 @dataclass
 class Phase:
-    """rate: publications a second over all publishers; None: closed loop.
-
-    begin, end: as it was. offered, refused: publications. acknowledged: within it, whenever they were offered.
-    """
+    """A load phase and its measurements. `rate` is the total publications per second, or None for closed loop."""
 
     name: str
     rate: float | None
@@ -61,7 +55,7 @@ class Phase:
 
     @property
     def per_s(self) -> float:
-        """Acknowledgements a second."""
+        """Acknowledgements per second."""
         return self.acknowledged / (self.end - self.begin)
 
 
@@ -71,7 +65,7 @@ class _Load:
         self.publications = publications
         self.rounds = 0
         self.answered = 0
-        """Publications acknowledged."""
+        """The number of acknowledged publications."""
         self._outstanding = [0] * len(clients)
         self.publisher, self.first, self.count = array("H"), array("Q"), array("I")
         self.due, self.acknowledged = array("d"), array("d")
@@ -79,7 +73,9 @@ class _Load:
         self.failures: list[str] = []
 
     def offer(self, rounds: int, due: float) -> None:
-        """Have every publisher send so many. Tasks begin in the order in which they are made."""
+        """Send a batch of `rounds` publications from every publisher. Tasks start in creation order, preserving
+        order.
+        """
         count, distinct = len(self.clients), len(self.publications)
         for place in range(count):
             numbers = range(self.rounds * count + place, (self.rounds + rounds) * count + place, count)
@@ -109,11 +105,10 @@ class _Load:
 
     @property
     def outstanding(self) -> int:
-        """Publications of the publisher with the most that wait for their acknowledgements."""
+        """The largest number of unacknowledged publications of any publisher."""
         return max(self._outstanding)
 
     async def run(self, phase: Phase) -> None:
-        """Carry out a phase."""
         count = len(self.clients)
         rounds_before, answered_before = self.rounds, self.answered
         phase.begin = time.monotonic()
@@ -134,7 +129,7 @@ class _Load:
                     phase.refused += due * count
                     taken += due
                     break
-                # The batch counts from when its first round was due.
+                # Measure the batch's latency from the scheduled time of its first round.
                 self.offer(rounds, phase.begin + taken * count / phase.rate)
                 taken += rounds
                 due -= rounds
@@ -145,7 +140,6 @@ class _Load:
         phase.acknowledged = self.answered - answered_before
 
     def batches(self) -> Batches:
-        """Return what was published until now."""
         columns = (self.publisher, self.first, self.count, self.due, self.acknowledged)
         return Batches(*(column.tobytes() for column in columns))
 
@@ -174,7 +168,8 @@ async def _publish(
 def publish(
     urls: list[str], publications: Sequence[dict[str, Any]], publishers: int, drain_s: float, pipe: Connection
 ) -> None:
-    """The publishers' process. Sends None when it is ready. Gets a Phase, carries it out and sends it back. Gets None:
-    sends all batches and the number of publications, then what went wrong; gets leave to go.
+    """Run the publisher process. It sends None when ready, then runs and returns each Phase that it receives.
+
+    On None, it sends the batches with the publication count, then its problems, and waits for permission to exit.
     """
     run(_publish(urls, publications, publishers, drain_s, pipe))

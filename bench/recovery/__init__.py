@@ -1,1 +1,1 @@
-"""`python -m bench.recovery`; `command.py` describes the method."""
+"""Benchmark of crash recovery under load. See `command.py`."""

@@ -1,32 +1,18 @@
-"""Crash recovery under load: what do publishers and subscribers notice when a process of the cluster is killed?
+"""Measure how publishers and subscribers are affected when cluster processes are killed under load.
 
     uv run python -m bench.recovery --role matcher --kills 50 --rate 2000 --json
     uv run python -m bench.recovery --role all --kills 10 --rate 500 --signal STOP --stop-s 1,5,20
     uv run python -m bench.recovery --role matcher --kills 10 --slices 1-1x2-1    # with a copy to fail over to
 
-A real cluster runs on a Ray of its own, several slices a layer. The load is open loop, by processes of their own: a
-publication's acknowledgement and its notifications count from when it was due, whatever the broker does
-(bench/recovery/load.py, bench/common/load.py). Every 5 to 15 seconds (`--interval`, drawn from the seed) one slice
-of the
-role is killed with SIGKILL; `all` takes the roles in turn. The next fault comes when the last one's takeover is over;
-when one is not recovered from within `--timeout`, the run ends there and says so.
+Under an open-loop load, one process of the role is killed at each random `--interval`, once the previous takeover has
+finished. `--signal STOP` suspends the process instead, which checks that a replaced process does no harm when it
+resumes. The run ends early if a takeover exceeds `--timeout`. See bench/recovery/report.py for the results.
 
-takeover: from the kill until the status shows the slot serving with a new incarnation, and every publisher has had an
-          acknowledgement of a publication that was due after the kill (bench/recovery/faults.py).
-lost:     required by the oracle (brute force over all filters), acknowledged to its publisher, and not delivered within
-          a drain of 30 s. bench/recovery/report.py says what each figure means.
+Subscribers without durable sessions would lose notifications with their connection point. So if connection points are
+killed, such subscribers all use connection point 0, which is spared.
 
-Subscribers: with durable sessions, where the SDK has them, they are spread over all connection points, and their own is
-killed as well. Without, what is on its way to a subscriber is lost with its connection point, as the manual says; so
-when connection points are hit, all subscribers are at connection point 0, which is not, and all publishers at the
-others. `sessions` in the output says which it was.
-
-`--signal STOP`: the process is stopped for each of `--stop-s` seconds in turn, then goes on. A zombie that was replaced
-must change nothing; the verdict is the same as for kills.
-
-The exit status is 1 if anything was lost, doubled without the mark `redelivered`, out of order, different from the
-oracle or left unacknowledged, if a fault did not happen or was not recovered from, or if there were fewer than asked
-for.
+The exit status is 1 if a notification was lost, wrong, out of order or duplicated without the `redelivered` flag, if a
+publication was not acknowledged, or if a fault or takeover did not complete.
 """
 
 from __future__ import annotations
@@ -60,14 +46,14 @@ from cluster import connect
 from cluster.messages import CONNECTION_POINT
 
 DISTINCT = 2000
-"""Publications made; they are sent over and over, so that the oracle has to look at each once."""
+"""The number of distinct publications. They are sent in a cycle, so the oracle matches each only once."""
 DRAIN_S = 30.0
 EXPIRES_S = 600
-"""How long a durable session outlives its connection: longer than any fault."""
+"""The expiry time of durable sessions, which is longer than any fault."""
 
 
 def interval(text: str) -> tuple[float, float]:
-    """Read `5:15`, seconds. Raises argparse.ArgumentTypeError."""
+    """Parse a range of seconds such as `5:15`."""
     try:
         low, high = (float(part) for part in text.split(":"))
     except ValueError:
@@ -78,7 +64,7 @@ def interval(text: str) -> tuple[float, float]:
 
 
 def seconds(text: str) -> list[float]:
-    """Read `1,5,20`. Raises argparse.ArgumentTypeError."""
+    """Parse a list of seconds such as `1,5,20`."""
     try:
         values = [float(part) for part in text.split(",")]
     except ValueError:
@@ -110,17 +96,15 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def has_durable_sessions() -> bool:
-    """Tell whether the SDK offers them."""
     return "durable" in inspect.signature(connect).parameters
 
 
 def is_durable(options: argparse.Namespace) -> bool:
-    """Tell whether the subscribers are to have durable sessions."""
     return options.durable == "yes" or (options.durable == "auto" and has_durable_sessions())
 
 
 def session_options() -> dict[str, Any]:
-    """Return what asks for a durable session."""
+    """Return the arguments of `connect` that request a durable session."""
     known = inspect.signature(connect).parameters
     options: dict[str, Any] = {"durable": True}
     for name in ("expires", "expires_s"):
@@ -130,13 +114,13 @@ def session_options() -> dict[str, Any]:
 
 
 def ways(endpoints: Sequence[str], first: int) -> str:
-    """Return the URL of all connection points, tried from that one on."""
+    """Return a URL that lists all connection points, starting at index `first`."""
     hosts = [endpoint.removeprefix("kittiwake://") for endpoint in endpoints]
     return "kittiwake://" + ",".join(hosts[first:] + hosts[:first])
 
 
 def material(options: argparse.Namespace) -> tuple[list[dict[str, Any]], list[str], Expected]:
-    """Make publications, filters, and what matches what."""
+    """Return the workload's publications, filters and expected matches."""
     source = workloads.source(options.workload, options.subscriptions, DISTINCT, options.seed)
     conditions = list(source.conditions)
     publications: list[dict[str, Any]] = list(source.publications())
@@ -145,12 +129,11 @@ def material(options: argparse.Namespace) -> tuple[list[dict[str, Any]], list[st
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run a cluster, its load and the faults; return the figures."""
     from actors.launch import launch, read_status
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 
     durable = is_durable(options)
-    # Without durable sessions, who listens must not lose its connection point.
+    # Without durable sessions, the subscribers' connection point must not be killed.
     apart = not durable and options.role in (CONNECTION_POINT, "all")
     publications, filters, expected = material(options)
     each = -(-options.subscriptions // options.clients)
@@ -158,7 +141,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="recovery",
         data_directory=directory,
-        # A connection point that comes back is to be found where it was.
+        # Use fixed ports, so that clients can reconnect to a restarted connection point.
         client_port=ClientPort(port=free_ports(places)),
         client_limits=ClientLimits(subscriptions=max(10_000, each)),
         layers=Layers(**options.slices),
@@ -240,7 +223,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 
 def check(options: argparse.Namespace) -> None:
-    """Raise SystemExit where the command line makes no sense."""
+    """Raise SystemExit if the options are invalid."""
     if min(options.kills, options.subscriptions, options.clients, options.publishers) < 1 or options.rate <= 0:
         raise SystemExit("bench.recovery: kills, subscriptions, clients, publishers and the rate must be positive")
     if not 0 <= options.spares <= 64:
@@ -256,12 +239,11 @@ def check(options: argparse.Namespace) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was wrong."""
     options = _parser().parse_args(arguments)
     check(options)
     with (
         tempfile.TemporaryDirectory(prefix="kittiwake-recovery-") as directory,
-        contextlib.redirect_stdout(sys.stderr),  # Ray tells there what it thinks of killed processes
+        contextlib.redirect_stdout(sys.stderr),  # Ray reports killed processes on stdout
     ):
         figures = asyncio.run(measure(options, directory))
     if options.json:

@@ -1,11 +1,8 @@
-"""The faults of a run: whom they hit, when, that they happened, and when the cluster had taken over.
+"""Kills or suspends cluster processes and times the takeover.
 
-Only a process that the cluster's status lists at that moment, and that is an actor of Ray on this machine, is ever
-sent a signal.
-
-A takeover is over when (a) the status shows the slot serving with a higher incarnation, and (b) every publisher has had
-an acknowledgement of a publication that was due after the fault. After a pause (a) is met by the same incarnation too,
-once it goes on and is heard.
+Signals go only to local Ray actors that the cluster's status currently lists. A takeover is complete when the slot is
+serving with a higher incarnation, and every publisher has received an acknowledgement for a publication scheduled after
+the fault. A suspended process may also recover with the same incarnation.
 """
 
 from __future__ import annotations
@@ -25,11 +22,11 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR, EXIT_P
 
 ROLES = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT, COORDINATOR)
 WATCH_S = 0.05
-"""Between two looks at the status; times of (a) are late by up to this."""
+"""The status polling interval, which limits the precision of `Fault.serving`."""
 HEARD_MS = 1000
-"""After a pause a role counts as back when it was heard within this time."""
+"""A resumed process counts as recovered if its last heartbeat is more recent than this."""
 GONE_S = 10.0
-"""A killed process is gone within this time, and a zombie has noticed that it was replaced."""
+"""How long to wait for a resumed process to exit after it has been replaced."""
 
 Status = dict[str, Any]
 Row = dict[str, Any]
@@ -37,13 +34,7 @@ Row = dict[str, Any]
 
 @dataclass
 class Fault:
-    """One fault. Times are of the monotonic clock; None: it never was.
-
-    incarnation: of the victim; after: of its slot when the takeover was over, or given up.
-    happened:    the process is gone, or was seen stopped.
-    serving:     when (a) held. acknowledged: when (b) was seen.
-    zombie:      a paused process was replaced; it has ended after it went on. None: it was not replaced.
-    """
+    """An injected fault. Times are on the monotonic clock, and are None for events that did not occur."""
 
     role: str
     slot: int
@@ -52,28 +43,29 @@ class Fault:
     at: float
     stop_s: float | None = None
     happened: bool = False
+    """Whether the process was observed to be dead or suspended."""
     serving: float | None = None
     acknowledged: float | None = None
     after: int | None = None
+    """The slot's incarnation after the takeover."""
     zombie: bool | None = None
+    """Whether a suspended and replaced process exited after resuming; None if it was not replaced."""
 
     @property
     def name(self) -> str:
-        """Whom it hit, and how."""
         return f"{self.role} {self.slot}" + ("" if self.stop_s is None else f" stopped for {self.stop_s:g} s")
 
     @property
     def taken_over(self) -> bool:
-        """The takeover came to its end."""
         return self.serving is not None and self.acknowledged is not None
 
 
 class NoVictim(Exception):
-    """There is nobody of the role who could be hit."""
+    """No process of the requested role is eligible for a fault."""
 
 
 def row_of(status: Status, role: str, slot: int) -> Row | None:
-    """Return the slot's row; the coordinator's has what the others' have, as far as it applies."""
+    """Return a slot's row from the cluster status. For the coordinator, build a row of the same shape."""
     if role == COORDINATOR:
         own = status.get("coordinator")
         if own is None:
@@ -85,14 +77,20 @@ def row_of(status: Status, role: str, slot: int) -> Row | None:
 
 
 def victims(status: Status, role: str, spared: Sequence[tuple[str, int]]) -> list[Row]:
-    """Return the rows of who may be hit: serving, with a pid, and not spared."""
+    """Return the status rows of the role's serving processes, except the spared ones."""
     slots = [0] if role == COORDINATOR else [row["slot"] for row in status["members"] if row["layer"] == role]
     rows = [row_of(status, role, slot) for slot in sorted(slots) if (role, slot) not in spared]
     return [row for row in rows if row is not None and row["state"] == "serving" and "pid" in row]
 
 
 class Injector:
-    """Makes the faults. look: asks for the status. latest: as in recovery_load. spared: slots never to be hit."""
+    """Injects faults into a running cluster.
+
+    Args:
+        look: Fetches the cluster's status.
+        latest: The scheduled time of each publisher's newest acknowledged publication.
+        spared: The (role, slot) pairs that must not be hit.
+    """
 
     def __init__(
         self,
@@ -112,10 +110,10 @@ class Injector:
         self._spared = spared
         self.faults: list[Fault] = []
         self.given_up: str | None = None
-        """Why there were fewer faults than asked for."""
+        """The reason why the run ended early, if it did."""
 
     async def run(self, roles: Iterator[str], count: int, stop_s: Iterator[float] | None) -> None:
-        """Make so many faults, one after the other; end early when one is not recovered from."""
+        """Inject `count` faults in sequence. Stop early if the cluster does not recover from one."""
         due = time.monotonic() + self._rng.uniform(*self._interval_s)
         for _ in range(count):
             await asyncio.sleep(due - time.monotonic())
@@ -153,7 +151,7 @@ class Injector:
             await self._watch(fault, started, continued)
         finally:
             if continued is not None:
-                # Whatever happens here, nobody is left stopped.
+                # Always resume the process, even after an error.
                 await continued
         return fault
 
@@ -168,7 +166,7 @@ class Injector:
                 os.kill(fault.pid, signal.SIGCONT)
 
     async def _watch(self, fault: Fault, started: str, continued: asyncio.Task[None] | None) -> None:
-        """Note when the cluster has taken over; give up after the time."""
+        """Record the progress of the takeover in `fault`, until it completes or times out."""
         deadline = fault.at + self._timeout_s + (fault.stop_s or 0.0)
         looked = 0.0
         while time.monotonic() < deadline and not (

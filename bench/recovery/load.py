@@ -1,8 +1,7 @@
-"""The publishers of a run with faults: open loop, and each publication's acknowledgement is timed.
+"""Open-loop publishers that record the time of every acknowledgement.
 
-Publication i is due at begin + i / rate, whatever the broker does; publisher i % publishers sends it. While a publisher
-waits for its connection or its window, what is due for it waits in line in this process; its delay counts from when
-it was due all the same.
+Publisher i % publishers sends publication i at begin + i / rate. Publications queue up in this process during a
+disconnect or backpressure, and that wait counts as latency.
 """
 
 from __future__ import annotations
@@ -23,7 +22,9 @@ NEVER = float("inf")
 
 
 class _Publishers:
-    """latest: by publisher, when the newest acknowledged publication was due; shared with the process that measures."""
+    """The publishing clients. The shared array `latest` has the send time of each one's newest acknowledged
+    publication.
+    """
 
     def __init__(self, clients: list[Client], latest: Any) -> None:
         self.clients = clients
@@ -33,7 +34,7 @@ class _Publishers:
         self.rejected: list[str] = []
 
     def publish(self, number: int, due: float, publication: dict[str, Any]) -> None:
-        """Have a publication sent. Tasks begin in the order in which they are made, so numbers stay in order."""
+        """Publish in a new task. Tasks start in creation order, so publications stay in order."""
         self.acknowledged.append(NEVER)
         task = asyncio.create_task(self._publish(number, due, publication))
         self.underway.add(task)
@@ -46,7 +47,7 @@ class _Publishers:
         except RejectedError as error:
             self.rejected.append(f"publication {number}: {error}")
         except KittiwakeError:
-            return  # the client has ended, which is told as such
+            return  # closed clients are reported separately
         else:
             self.acknowledged[number] = time.monotonic()
             self.latest[place] = max(self.latest[place], due)
@@ -96,8 +97,9 @@ def publish(
     drain_s: float,
     pipe: Connection,
 ) -> None:
-    """The publishers' process. Sends None when it is ready; gets when to begin; ends when it is `end.value`; sends when
-    each publication was acknowledged (infinite: never, within drain_s of the end), then what went wrong and how often
-    it has reconnected; gets leave to go.
+    """Run the publisher process. It sends None when ready, receives the start time, and publishes until `end.value`.
+
+    It then sends the acknowledgement times (infinity if none came within `drain_s`), followed by its problems and
+    reconnect count, and waits for permission to exit.
     """
     run(_publish(urls, publications, publishers, rate, end, latest, drain_s, pipe))

@@ -1,19 +1,15 @@
-"""From what was seen of a run with faults to its figures.
+"""Computes the results of a recovery run.
 
-acknowledged:      publications that were. unacknowledged: those that were not until the end of the drain.
-lost:              notifications that the oracle requires of acknowledged publications, and that did not come.
-doubled:           notifications that came to a subscriber's application again; flagged: marked `redelivered`.
-out_of_order:      first deliveries that came after a later one of the same publisher, by subscriber.
-oracle_differences: notifications that list wrong subscriptions, or of publications or subscriptions that never were.
-takeover_s:        per fault the later of serving_s and acknowledged_s; null where there was none.
-serving_s:         from the fault until the status was seen to show the slot serving with a new incarnation.
-acknowledged_s:    from the fault to the first acknowledgement of a publication that was due after it, for the
-                   publisher that waited longest.
-ack_delay_max_s:   the longest that an acknowledgement took, from when the publication was due, of all that were due
-                   in the WINDOW_S around a fault. Publications that do not need what is gone are acknowledged
-                   meanwhile, which `acknowledged_s` may see; this figure sees those that need it.
-delivery_gap_s:    the longest time without any delivery, while one was due, from the fault until the slot serves again.
-acks_during_fault_min: acknowledgements within WINDOW_S of a fault; the fewest of all faults.
+lost                   expected notifications of acknowledged publications that never arrived
+doubled                duplicate notifications; `doubled_flagged` counts those marked `redelivered`
+out_of_order           first deliveries that arrived after a later one from the same publisher
+oracle_differences     notifications with wrong or unknown subscriptions or publications
+serving_s              time from the fault until the slot served again
+acknowledged_s         time until every publisher had an acknowledgement for a publication due after the fault
+takeover_s             the larger of those two, or null if the takeover did not complete
+ack_delay_max_s        the highest acknowledgement latency within WINDOW_S of the fault
+delivery_gap_s         the longest pause in deliveries while a notification was due, during the takeover
+acks_during_fault_min  the fewest acknowledgements in the WINDOW_S after any fault
 """
 
 from __future__ import annotations
@@ -50,7 +46,7 @@ WINDOW_S = 5.0
 
 @dataclass
 class Seen:
-    """What a run has left. due, acknowledged: of each publication; acknowledged is infinite when it never was."""
+    """The raw observations of a run. `acknowledged` is infinite for publications that were never acknowledged."""
 
     due: Floats
     acknowledged: Floats
@@ -63,7 +59,7 @@ class Seen:
 
 @dataclass
 class Counts:
-    """What was wrong with what was delivered."""
+    """Counts of delivery errors, and the total number of notifications."""
 
     lost: int = 0
     doubled_flagged: int = 0
@@ -74,7 +70,7 @@ class Counts:
 
 
 def count(seen: Seen) -> tuple[Counts, list[str]]:
-    """Compare all that was delivered with what had to be; return the counts, and examples in words."""
+    """Check all deliveries against the oracle. Return the error counts and example messages."""
     counts = Counts()
     examples: list[str] = []
     total = len(seen.due)
@@ -99,14 +95,14 @@ def count(seen: Seen) -> tuple[Counts, list[str]]:
 
 
 def repeated(rows: Arrived) -> tuple[Integers, Integers]:
-    """Return the rows that bring a publication again, and those that bring one for the first time; both ascending."""
+    """Return the row indexes of the duplicates and of the first deliveries."""
     new = np.zeros(len(rows.number), np.bool_)
     new[np.unique(rows.number, return_index=True)[1]] = True
     return np.flatnonzero(~new), np.flatnonzero(new)
 
 
 def _rows(rows: Arrived, chosen: Integers) -> Arrived:
-    """Return these rows, without their ids."""
+    """Return the chosen rows without their subscription ids."""
     return Arrived(
         rows.number[chosen], rows.publisher[chosen], rows.time[chosen], rows.counts[chosen], np.zeros(0, np.int64)
     )
@@ -125,7 +121,7 @@ def _told(verdict: Verdict, rows: Arrived, client: int, lost: Integers, again: I
 
 
 def _since(seen: Seen, time: float) -> str:
-    """Tell a time by the last fault before it."""
+    """Format a time relative to the preceding fault."""
     before = [fault for fault in seen.faults if fault.at <= time]
     if not before:
         return f"{time - seen.due[0]:.3f} s after the beginning"
@@ -133,10 +129,7 @@ def _since(seen: Seen, time: float) -> str:
 
 
 def acknowledged_s(due: Floats, acknowledged: Floats, publishers: int, at: float) -> float:
-    """Return the seconds from `at` to the first acknowledgement of a publication due after it, for the worst publisher.
-
-    Infinite when a publisher had none.
-    """
+    """Return the seconds until every publisher had an acknowledgement for a publication due after `at`, or infinity."""
     worst = 0.0
     for place in range(publishers):
         own = acknowledged[place::publishers][due[place::publishers] > at]
@@ -145,7 +138,6 @@ def acknowledged_s(due: Floats, acknowledged: Floats, publishers: int, at: float
 
 
 def figures_of_fault(fault: Fault, seen: Seen) -> dict[str, Any]:
-    """Return what one fault did."""
     serving = math.inf if fault.serving is None else fault.serving - fault.at
     answered = acknowledged_s(seen.due, seen.acknowledged, seen.publishers, fault.at)
     until = fault.at + (fault.stop_s or 0.0) + WINDOW_S
@@ -185,22 +177,21 @@ def delivery_gaps_s(seen: Seen) -> list[float | None]:
 
 
 def finite(value: float) -> float | None:
-    """Return the value for JSON, which knows no infinity."""
+    """Round a value for JSON, replacing infinity with None."""
     return round(value, 3) if math.isfinite(value) else None
 
 
 def quantiles(values: Sequence[float | None]) -> dict[str, float | None]:
-    """Return p50, p95 and the maximum; None stands for infinite, also in what is given."""
+    """Return p50, p95 and the maximum. None represents infinity in both the input and the result."""
     if not values:
         return {"p50": None, "p95": None, "max": None}
     ascending = sorted(math.inf if value is None else value for value in values)
-    # The smallest that so large a share does not exceed: between a number and infinity there is nothing to draw.
+    # Use the nearest rank, because interpolation fails with infinite values.
     ranks = {name: max(math.ceil(share * len(ascending)), 1) - 1 for name, share in (("p50", 0.5), ("p95", 0.95))}
     return {name: finite(ascending[rank]) for name, rank in ranks.items()} | {"max": finite(ascending[-1])}
 
 
 def figures_of(seen: Seen) -> dict[str, Any]:
-    """Return the figures of a run."""
     counts, examples = count(seen)
     faults: list[dict[str, Any]] = [
         figures_of_fault(fault, seen) | {"delivery_gap_s": gap_s}
@@ -248,9 +239,9 @@ WRONG = (
     "not_taken_over",
     "trouble",
 )
-"""Of these there must be none."""
+"""Result keys that must be zero or empty for the run to pass."""
 
 
 def failed(figures: dict[str, Any], wanted: int) -> bool:
-    """Tell whether anything was wrong, or fewer faults were made than wanted."""
+    """Return whether the run had errors or injected fewer than `wanted` faults."""
     return figures["kills"] < wanted or any(figures[name] for name in WRONG)

@@ -1,1 +1,1 @@
-"""`python -m bench.scaling`; `command.py` describes the method."""
+"""Benchmark of scaling under load. See `command.py`."""

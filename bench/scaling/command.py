@@ -1,26 +1,18 @@
-"""Scaling under load: what do publishers and subscribers notice while a layer grows, shrinks or is replaced?
+"""Measure how publishers and subscribers are affected while a layer grows, shrinks or is replaced.
 
-    uv run python -m bench.scaling --from 1-1-1 --to 1-3-1 --subscriptions 100000 \\
-        --publish-rate 2000 --subscribe-rate 1000 --strategy waves --strategy stop_swap --plot scaling.png
+    uv run python -m bench.scaling --from 1-1-1 --to 1-3-1 --strategy waves --strategy stop_swap --plot scaling.png
 
-The paper's experiment. Slices are given as access points - matchers - exit points; a fourth number before them is
-that of the connection points, and `3x2` is three matchers in two copies. A real cluster runs on a Ray of its own; the
-load is open loop (bench/scaling/load.py): the delay of a notification counts from when its publication was due, that of
-an acknowledgement from when its request was due, whatever the broker does. `--subscribe-rate` is that of subscribe
-requests; each is followed by its unsubscribe request a second later, so the broker has twice as many changes to make.
+This repeats the E-SilboPS paper's experiment, with an open-loop load. A size is written as [connection points-]access
+points-matchers-exit points, and `3x2` means three matchers with two copies each. Each subscribe request of
+`--subscribe-rate` is followed by an unsubscribe one second later.
 
-`stop_swap` stands for the paper's protocol, and is milder: publications are matched while key groups are copied, and
-held back only from the switch on. The paper's own run (four cores) stops matching for 490 ms and flushes for 98 ms.
+`stop_swap` approximates the paper's protocol, but pauses matching only for the switch, not while key groups are copied.
+The paper reports a pause of 490 ms and a flush of 98 ms on four cores.
 
-before: `--seconds-before` until the request to scale. during: until the coordinator says that it is done, which
-        includes the start of new processes. after: `--seconds-after` from then. A delay belongs to the window in which
-        its publication was due. start and moving: the parts of during before and after new processes were up. With
-        `--spares` they are up before the load begins.
-longest_gap_ms: the longest time without any delivery, while at least one was due, that overlaps the change.
-lost, doubled, out_of_order, oracle_differences: of all that was delivered, also to the subscriptions that came and went
-        (bench/common/oracle.py). They must be 0; if not, or if the change was not done, the exit status is 1.
-trouble: what else went wrong, in words, such as a slice that was taken for dead, be it after the load, when all clients
-        leave at once; then the exit status is 1 as well.
+Latency is reported before, during and after the change, by scheduled send time. The time during the change is split
+into `start` (starting processes) and `moving`. `longest_gap_ms` is the longest pause in deliveries while a notification
+was due. The exit status is 1 if any delivery was incorrect, the change did not complete, or `trouble` lists a problem,
+such as a slice being declared dead.
 """
 
 from __future__ import annotations
@@ -44,10 +36,7 @@ from cluster.config import STRATEGIES
 
 
 def slices(text: str) -> Slices:
-    """Read `1-3-1`; with connection points `2-1-3-1`; with two copies of the matchers `1-3x2-1`.
-
-    Raises: argparse.ArgumentTypeError.
-    """
+    """Parse a size such as `1-3-1`, `2-1-3-1` (two connection points) or `1-3x2-1` (two matcher copies)."""
     found = re.fullmatch("(?:{0}-)?{0}-{0}(?:x{0})?-{0}".format(r"([1-9]\d?)"), text)
     if found is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not three or four numbers from 1, such as 1-3-1 or 1-3x2-1")
@@ -56,7 +45,7 @@ def slices(text: str) -> Slices:
 
 
 def slices_text(sizes: Slices) -> str:
-    """Return the sizes as `slices` reads them."""
+    """Format layer sizes in the notation that `slices` parses."""
     copies = f"x{sizes['matcher_copies']}" if sizes["matcher_copies"] > 1 else ""
     return "-".join(f"{sizes[layer]}{copies if layer == 'matchers' else ''}" for layer in LAYERS)
 
@@ -86,7 +75,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def change_of(options: argparse.Namespace) -> Change:
-    """Return the change that the command line asks for. Raises SystemExit when that is none."""
+    """Return the change that the options request. Raises SystemExit if they request none."""
     target = {layer: count for layer, count in options.goal.items() if count != options.start[layer]}
     if not target and options.replace is None:
         raise SystemExit("bench.scaling: --from and --to are the same and nothing is to be replaced")
@@ -95,7 +84,6 @@ def change_of(options: argparse.Namespace) -> Change:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was lost, doubled, out of order or wrong, or a change failed."""
     options = _parser().parse_args(arguments)
     if min(options.subscriptions, options.clients, options.publishers) < 1 or options.publish_rate <= 0:
         raise SystemExit("bench.scaling: subscriptions, clients, publishers and the publish rate must be positive")
@@ -107,7 +95,7 @@ def main(arguments: list[str] | None = None) -> int:
     rows: list[dict[str, Any]] = []
     drawn: list[tuple[str, Deliveries, Observed, list[Span]]] = []
     for strategy in strategies:
-        with contextlib.redirect_stdout(sys.stderr):  # Ray tells there of a process that was ended
+        with contextlib.redirect_stdout(sys.stderr):  # Ray reports stopped processes on stdout
             traffic, seen = asyncio.run(drive(options, material, options.start, [change], strategy))
         rows += all_figures(options, material, traffic, seen, strategy)
         laid = spans(seen[0].requested, seen[0].done, seen[0].steps)

@@ -1,12 +1,7 @@
-"""The load that goes on while a cluster scales, in three processes, so that it disturbs little and measures truly.
+"""The open-loop publisher and churner processes of the scaling benchmark.
 
-    subscribers  hold the subscriptions that never change, and note every notification (bench/common/load.py)
-    publisher    publication i is due at begin + i / rate, whatever the broker does; publisher i % publishers sends it
-    churner      subscribe request i is due at begin + i / rate; each subscription is closed LIFE_S after that,
-                 or when it is acknowledged, whichever is later
-
-All times are of the machine's monotonic clock, in seconds. The publication number i follows from what every
-notification carries: i = (sequence - 1) * publishers + the publisher's place.
+Publisher i % publishers sends publication i at begin + i / rate. The churner opens short-lived subscriptions at a fixed
+rate. All times are in seconds of the monotonic clock.
 """
 
 from __future__ import annotations
@@ -25,15 +20,15 @@ from cluster import Client, connect
 from cluster.errors import KittiwakeError
 
 LIFE_S = 1.0
-"""How long a churned subscription lives; so many requests are open at a time as come in a second."""
+"""The lifetime of a churned subscription, measured from its scheduled start."""
 
 
 @dataclass
 class ChurnLog:
-    """The churned subscriptions, a row each. When something never happened its time is infinite.
+    """Packed columns with one row per churned subscription. The time of an event that never occurred is infinite.
 
-    filter: place in the churner's filters. number: the client's own for it. due, asked, acked: of the subscribe
-    request. closing, closed: when its end was asked for and acknowledged.
+    `due`, `asked` and `acked` are the times at which the subscribe request was scheduled, sent and acknowledged.
+    `closing` and `closed` are the times at which the unsubscribe request was sent and acknowledged.
     """
 
     client: bytes
@@ -44,9 +39,6 @@ class ChurnLog:
     acked: bytes
     closing: bytes
     closed: bytes
-
-
-# Publisher -----------------------------------------------------------------------------------------------------
 
 
 async def _publisher(
@@ -71,17 +63,12 @@ async def _publisher(
 def publisher(
     urls: list[str], publications: Sequence[dict[str, Any]], publishers: int, rate: float, end: Any, pipe: Connection
 ) -> None:
-    """The publisher's process. Sends None when it is ready; gets when to begin; ends when it is `end.value`; sends
-    when each publication was handed to the SDK, and what went wrong; gets leave to go.
-    """
+    """Run the publisher process. It sends None when ready, receives the start time, and publishes until `end.value`."""
     run(_publisher(urls, publications, publishers, rate, end, pipe))
 
 
-# Churner -------------------------------------------------------------------------------------------------------
-
-
 class _Churn:
-    """What the churner has done so far."""
+    """Opens and closes short-lived subscriptions, and records their timings."""
 
     def __init__(self, clients: list[Client]) -> None:
         self.clients = clients
@@ -96,7 +83,7 @@ class _Churn:
         self.trouble: list[str] = []
 
     async def live(self, text: str, place: int, filter: int, due: float) -> None:
-        """Subscribe, stay, and leave; each time is noted when it happens."""
+        """Subscribe, wait for LIFE_S and unsubscribe, recording the time of each step."""
         row = len(self.due)
         self.client.append(place)
         self.filter.append(filter)
@@ -164,7 +151,8 @@ async def _churner(
 def churner(
     urls: list[str], filters: list[str], clients: int, publishers: int, rate: float, end: Any, pipe: Connection
 ) -> None:
-    """The churner's process. Sends None when it is ready; gets when to begin; asks for nothing more from `end.value`
-    on; gets None when everything was delivered; sends its clients' logs, its own, and what went wrong.
+    """Run the churner process. It sends None when ready, receives the start time, and subscribes until `end.value`.
+
+    When it then receives None, it sends its clients' logs, the ChurnLog and a list of problems.
     """
     run(_churner(urls, filters, clients, publishers, rate, end, pipe))

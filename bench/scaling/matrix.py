@@ -1,4 +1,4 @@
-"""Every layer out and in, under one load a size; and the tables."""
+"""Runs `--matrix`, which scales every layer out and in, and formats the result tables."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CHANGES = [
     Change("connection points 2->1", {"connection_points": 1}),
     Change("matchers and exit points 1->2", {"matchers": 2, "exit_points": 2}),
 ]
-"""Each begins where the one before it ended."""
+"""The changes run in this order on one cluster."""
 
 COLUMNS = (
     ("change", "change"),
@@ -53,17 +53,17 @@ COLUMNS = (
     ("moving, s", "moving_s"),
     ("wrong", "wrong"),
 )
-"""Heading, and what is below it; `wrong` is lost + doubled + out of order + oracle differences."""
+"""(heading, result key) for each table column. `wrong` is the sum of all delivery errors."""
 
 
 def run(options: argparse.Namespace, strategy: str) -> int:
-    """Carry out the matrix and print it; 1 if anything went wrong."""
+    """Run all changes, print the results and return the exit status."""
     rows: list[dict[str, Any]] = []
     for subscriptions in options.matrix_subscriptions:
         own = copy.copy(options)
         own.subscriptions = subscriptions
         material = make_material(own)
-        with contextlib.redirect_stdout(sys.stderr):  # Ray tells there of a process that was ended
+        with contextlib.redirect_stdout(sys.stderr):  # Ray reports stopped processes on stdout
             traffic, seen = asyncio.run(drive(own, material, START, CHANGES, strategy))
         rows += all_figures(own, material, traffic, seen, strategy)
         if options.json:
@@ -79,7 +79,7 @@ def run(options: argparse.Namespace, strategy: str) -> int:
 
 
 def table(rows: Sequence[dict[str, Any]]) -> str:
-    """Return a Markdown table, a line a change."""
+    """Return a Markdown table with one row per change."""
     lines = [
         f"| {' | '.join(heading for heading, _ in COLUMNS)} |",
         "|" + "---|" * len(COLUMNS),
@@ -101,7 +101,7 @@ def _cell(row: dict[str, Any], key: str) -> str:
 
 
 def shown(value: Any) -> str:
-    """Return a figure as people read it."""
+    """Format a value for a table cell."""
     if value is None:
         return "-"
     if isinstance(value, float):
@@ -110,7 +110,7 @@ def shown(value: Any) -> str:
 
 
 def comparison(rows: Sequence[dict[str, Any]]) -> str:
-    """Return a table with a line a figure and a column a run."""
+    """Return a table with one row per measurement and one column per strategy."""
     lines = [["", *(row["strategy"] for row in rows)]]
     for name, first in rows[0].items():
         if name in ("strategy", "environment", "trouble", "steps", "examples") or (

@@ -1,4 +1,4 @@
-"""The paper's Figure 13 for our runs: throughput and delay over time, with the phases of the change shaded."""
+"""Plots throughput and latency during a change, with its phases shaded, like figure 13 of the E-SilboPS paper."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ import numpy as np
 from bench.common.measurements import Floats, Span, bin_quantiles, bins
 
 SHADES = {"start": "0.93", "prepare": "#cfe8cf", "copy": "#ffe2b8", "switch": "#ffb3b3", "retire": "#cfd8f5"}
-EDGE = 30
-"""With more view changes than this, lines between them would hide what is drawn."""
 
 
 @dataclass
 class StrategyRun:
-    """One strategy's run. begin, requested, done, end: of the change, on the clock of due and arrival."""
+    """The data to plot for one strategy. All times are on the same clock."""
 
     name: str
     due: Floats
@@ -30,7 +28,7 @@ class StrategyRun:
 
 
 def shades(spans: Sequence[Span], zero: float) -> list[tuple[float, float, str]]:
-    """Return (begin, end, colour) of what is to be shaded, relative to `zero`; phases of no length are left out."""
+    """Return (begin, end, colour) for each non-empty phase, with times relative to `zero`."""
     return [
         (span.begin - zero, span.end - zero, SHADES.get(span.phase, "#e0c0e0"))
         for span in spans
@@ -39,7 +37,7 @@ def shades(spans: Sequence[Span], zero: float) -> list[tuple[float, float, str]]
 
 
 def draw(runs: Sequence[StrategyRun], title: str, path: Path) -> None:
-    """Draw the runs side by side: above what arrived a second, in bins of 100 ms, below the delays of each bin."""
+    """Plot the runs side by side in 100 ms bins, with throughput above and latency below."""
     import matplotlib
 
     matplotlib.use("Agg")

@@ -1,4 +1,4 @@
-"""From what was seen of a change under load to its figures."""
+"""Computes the results of a scaling run."""
 
 from __future__ import annotations
 
@@ -27,19 +27,17 @@ from bench.scaling.run import Material, Observed, Traffic
 
 @dataclass
 class Deliveries:
-    """All notifications of the lasting subscriptions: when they were due, and when they came."""
+    """The scheduled and arrival times of all notifications for the permanent subscriptions."""
 
     due: Floats
     arrival: Floats
 
     @property
     def delay(self) -> Floats:
-        """Seconds."""
         return self.arrival - self.due
 
 
 def deliveries(traffic: Traffic) -> Deliveries:
-    """Return what arrived of known publications."""
     due, arrival = [np.zeros(0)], [np.zeros(0)]
     for rows in traffic.logs:
         known = (rows.number >= 0) & (rows.number < len(traffic.due))
@@ -49,7 +47,7 @@ def deliveries(traffic: Traffic) -> Deliveries:
 
 
 def verdict_of(traffic: Traffic, material: Material, window: Window, publishers: int) -> tuple[Verdict, Verdict]:
-    """Return what was wrong of what was due in the window: for the lasting, and for the churned subscriptions."""
+    """Return the delivery errors in the window, for the permanent and for the churned subscriptions."""
     first, last = (int(place) for place in np.searchsorted(traffic.due, window))
     lasting = Verdict()
     for client, rows in enumerate(traffic.logs):
@@ -68,13 +66,13 @@ def verdict_of(traffic: Traffic, material: Material, window: Window, publishers:
 
 
 def strangers_of(traffic: Traffic, material: Material) -> int:
-    """Return how many notifications name publications or subscriptions that never were."""
+    """Count the notifications that refer to unknown publications or subscriptions."""
     total = len(traffic.due)
     ids = np.unique(material.expected.ids)
     count = sum(strangers(rows, total, ids) for rows in traffic.logs)
     for client, rows in enumerate(traffic.churn_logs):
         mine = traffic.churn.client == client
-        if not np.isinf(traffic.churn.acked[mine]).any():  # the number is not known without an answer
+        if not np.isinf(traffic.churn.acked[mine]).any():  # an unacknowledged subscription has no known id
             count += strangers(rows, total, traffic.churn.number[mine])
     return count
 
@@ -87,7 +85,7 @@ def figures_of(
     strategy: str,
     window: Window,
 ) -> dict[str, Any]:
-    """Return the figures of one change. window: the time that its verdict is about."""
+    """Return the results of one change. Delivery errors are counted for the publications due in `window`."""
     before = (observed.begin, observed.requested)
     during = (observed.requested, observed.done)
     after = (observed.done, observed.end)
@@ -168,7 +166,7 @@ def figures_of(
 def all_figures(
     options: argparse.Namespace, material: Material, traffic: Traffic, seen: Sequence[Observed], strategy: str
 ) -> list[dict[str, Any]]:
-    """Return the figures of each change; every publication belongs to the verdict of exactly one."""
+    """Return the results of each change. Every publication is checked as part of exactly one change."""
     cuts = [-np.inf, *(observed.end for observed in seen[:-1]), np.inf]
     rows = [
         figures_of(options, material, traffic, observed, strategy, window)
@@ -181,6 +179,5 @@ def all_figures(
 
 
 def failed(figures: dict[str, Any]) -> bool:
-    """Tell whether anything was lost, doubled, out of order or wrong, or the change was not done."""
     wrong = any(figures[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
     return wrong or bool(figures["unanswered"]) or figures["state"] != "done"

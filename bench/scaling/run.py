@@ -1,4 +1,4 @@
-"""Runs a cluster under load, changes it, and keeps what was seen: no figures yet."""
+"""Scales a cluster under load and records the raw observations."""
 
 from __future__ import annotations
 
@@ -24,22 +24,22 @@ from bench.scaling.load import ChurnLog
 
 LAYERS = ("connection_points", "access_points", "matchers", "exit_points")
 DISTINCT = 2000
-"""Publications made; they are sent over and over, so that the oracle has to look at each once."""
+"""The number of distinct publications. They are sent in a cycle, so the oracle matches each only once."""
 CHURN_FILTERS = 4000
 CHURN_CLIENTS = 4
 SETTLE_S = 2.0
-"""From the beginning of the load to the first window: the churned subscriptions are as many as they will be."""
+"""The warm-up time, after which the number of churned subscriptions is stable."""
 WATCH_S = 0.05
-"""Between two looks at the coordinator's status."""
+"""The polling interval for the coordinator's status."""
 HEARTBEAT_S = 0.5
-"""After a change the roles have told their counters within this time."""
+"""How long to wait after a change for all slices to report their counters."""
 
 Slices = dict[str, int]
 
 
 @dataclass
 class Change:
-    """One thing to do under load. target: slots by layer. replace: a layer, of which the lowest slot is replaced."""
+    """A scaling request: new layer sizes in `target`, or the layer whose lowest slot to `replace`."""
 
     name: str
     target: Slices = field(default_factory=dict)
@@ -48,7 +48,7 @@ class Change:
 
 @dataclass
 class Observed:
-    """A change as it was seen. steps: the view changes, each with the time when it was first seen to be over."""
+    """The observations of one change. `steps` pairs each view change with the time its completion was observed."""
 
     change: Change
     begin: float
@@ -59,12 +59,12 @@ class Observed:
     steps: list[tuple[float, dict[str, Any]]] = field(default_factory=list)
     parked: dict[str, int] = field(default_factory=dict)
     cores_before: dict[str, float] = field(default_factory=dict)
-    """How many processors each role and load generator kept busy, and all processes of the machine together."""
+    """The CPU load in cores of each slice, each load generator and the whole machine, before the change."""
 
 
 @dataclass
 class Material:
-    """The workload and its oracle; made once for all runs. matches: of the churned filters."""
+    """A workload and its expected matches. `matches` lists the matching publications of each churn filter."""
 
     publications: list[dict[str, Any]]
     filters: list[str]
@@ -75,7 +75,7 @@ class Material:
 
 @dataclass
 class Traffic:
-    """What the load generators saw. due, handed: of each publication."""
+    """The records of the load generators. `due` and `handed` are each publication's scheduled and actual send time."""
 
     due: Floats
     handed: Floats
@@ -87,7 +87,6 @@ class Traffic:
 
 
 def make_material(options: argparse.Namespace) -> Material:
-    """Make the workload, and find out by brute force what matches what."""
     count = options.subscriptions
     source = workloads.source(options.workload, count + CHURN_FILTERS, DISTINCT, options.seed)
     conditions = list(source.conditions)
@@ -102,7 +101,7 @@ def make_material(options: argparse.Namespace) -> Material:
 
 
 class Generators:
-    """The three processes of the load."""
+    """Controls the subscriber, publisher and churner processes."""
 
     def __init__(self, options: argparse.Namespace, material: Material, urls: list[str]) -> None:
         self._workers = Workers()
@@ -114,7 +113,7 @@ class Generators:
         self.close = self._workers.close
 
     async def load(self) -> float:
-        """Open the subscriptions; return the seconds that it took."""
+        """Open the permanent subscriptions and return the time taken in seconds."""
         options, filters = self._options, self._material.filters
         shares = [filters[place :: options.clients] for place in range(options.clients)]
         self._workers.start("subscribers", load.subscribers, self._urls, shares, options.publishers)
@@ -122,7 +121,7 @@ class Generators:
         return seconds
 
     async def begin(self) -> float:
-        """Have publications and churn begin; return when they do."""
+        """Start the publisher and the churner, and return their start time."""
         options, material, urls = self._options, self._material, self._urls
         count = options.publishers
         self._workers.start(
@@ -146,7 +145,7 @@ class Generators:
         return begin
 
     async def finish(self, begin: float, subscribe_s: float) -> Traffic:
-        """End the load, wait until all has arrived, and return it."""
+        """Stop the load, wait for outstanding notifications and collect the records."""
         self.end.value = time.monotonic()
         handed = np.frombuffer(await self._workers.receive("publisher"), np.float64)
         trouble: list[str] = await self._workers.receive("publisher")
@@ -171,7 +170,7 @@ class Generators:
 
 
 async def carry_out(broker: Any, observed: Observed, strategy: str, timeout_s: float) -> None:
-    """Ask for the change and watch until it is over, or the time is."""
+    """Request the change and poll the coordinator until it finishes or times out."""
     admin = broker.admin
     change = observed.change
     target: dict[str, Any] = dict(change.target)
@@ -195,13 +194,13 @@ async def carry_out(broker: Any, observed: Observed, strategy: str, timeout_s: f
 
 
 def steps_over(operation: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the view changes of an operation that are over; the status has one as soon as it is decided."""
+    """Return the operation's completed view changes. The status also lists those still in progress."""
     ends = {"retire", "abort"}
     return [step for step in operation["steps"] if ends & step["phases_ms"].keys()]
 
 
 async def wait_before(broker: Any, generators: Generators, observed: Observed, seconds: float) -> None:
-    """Let the load run for so long, and note how busy each process is."""
+    """Wait for `seconds` and record the CPU load of each process."""
     pids = {f"{row['layer']} {row['slot']}": row["pid"] for row in (await broker.admin.status())["members"]}
     pids |= generators.pids
     used = {name: cpu_s(pid) for name, pid in pids.items()}
@@ -223,7 +222,7 @@ def _note_parked(observed: Observed, status: dict[str, Any]) -> None:
 async def drive(
     options: argparse.Namespace, material: Material, start: Slices, changes: Sequence[Change], strategy: str
 ) -> tuple[Traffic, list[Observed]]:
-    """Run a cluster and carry out the changes one after the other, under one load."""
+    """Start a cluster and apply the changes in sequence under a continuous load."""
     from actors.launch import launch
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 
@@ -259,7 +258,7 @@ async def drive(
                     traffic = await generators.finish(begin, subscribe_s)
                 finally:
                     await asyncio.to_thread(generators.close)
-                # All subscriptions go at once: that, too, is to be borne.
+                # Check that the cluster also survives the removal of all subscriptions at once.
                 traffic.trouble += afterwards(await removed(broker))
         except Exception as error:
             if traffic is None:
@@ -269,7 +268,7 @@ async def drive(
 
 
 async def removed(broker: Any) -> dict[str, Any]:
-    """Wait until nobody holds a subscription any more, at most LAST_S; return the coordinator's status then."""
+    """Wait up to LAST_S for all subscriptions to be removed, and return the cluster's status."""
     deadline = time.monotonic() + load.LAST_S
     while True:
         status: dict[str, Any] = await broker.admin.status()
@@ -279,15 +278,12 @@ async def removed(broker: Any) -> dict[str, Any]:
 
 
 def held(status: dict[str, Any]) -> int:
-    """Return how many subscriptions the slices hold, each counted by all who do."""
+    """Return the sum of the subscription counters of all slices."""
     return sum((row.get("counters") or {}).get("subscriptions", 0) for row in status["members"])
 
 
 def afterwards(status: dict[str, Any]) -> list[str]:
-    """Return in words what is wrong when all clients have gone.
-
-    This benchmark kills nobody: a slice that was replaced had been taken for dead.
-    """
+    """Report leftover subscriptions and recoveries. This benchmark kills nothing, so any recovery is a false alarm."""
     recoveries = [*status["recoveries"], *filter(None, [status["recovery"]])]
     wrong = [f"taken for dead: {', '.join(recovery['replaced'])}" for recovery in recoveries]
     return [*wrong, *([f"{count} subscriptions are left"] if (count := held(status)) else [])]

@@ -1,1 +1,1 @@
-"""`python -m bench.slow`; `command.py` describes the method."""
+"""Benchmark of the effect of slow subscribers. See `command.py`."""

@@ -1,27 +1,16 @@
-"""What slow subscribers cost the others.
+"""Measure how slow subscribers affect the latency of other subscribers.
 
     uv run python -m bench.slow --clients 100 --rate 500 --seconds 60 --rounds 3 --json
 
-Two loads take turns on one cluster, open loop, `--rounds` times each and `--seconds` in all. In both, eleven of a
-hundred clients want everything, and the others have the workload's filters:
+Two open-loop loads alternate on one cluster. In both, 11 % of the clients subscribe to everything.
 
-    without    everybody reads as fast as it can
-    with       of the eleven, ten read `--slow-rate` notifications a second and one reads none, so that their queues
-               fill, with the policy `--policy`; they read what is left when the load ends
+    without  all clients read as fast as they can
+    with     10 % read at `--slow-rate` and 1 % do not read, so their queues fill
 
-So the cluster matches and queues the same in both, and the ratio of the others' delays is what it costs them that some
-clients stop reading, not what these clients cost by being there. It may be below 1, as who does not read takes no
-processor time. The slow ones have a process of their own, and each load has new clients.
-
-Delays are counted from when a publication was due. Only publications count that were due after the slow ones' queues
-were full; in the other load, from the same moment on.
-
-p99_ratio: the median of the others' p99s with slow ones, over that of those without: one p99 against one other is
-chance where a hypervisor takes a core away now and then. p99_without_ms, p99_with_ms: in the order of the rounds.
-cpu_s: of each process, over all rounds. connection_point_cpu_us: for one publication. lost, doubled, out_of_order,
-oracle_differences: of the others over all rounds, against brute force. untold: notifications for slow ones that neither
-came nor were counted as dropped to them; there are none, as nothing is dropped in silence. The exit status is 1 if any
-of these is not 0, or if anything published was not acknowledged.
+Latency is measured after the time that the queues need to fill. `p99_ratio` is the other subscribers' median p99
+latency with slow subscribers, divided by that without. It can be below 1, because a stalled client uses no CPU.
+`untold` counts notifications for slow subscribers that were neither delivered nor reported as dropped. The exit status
+is 1 if there are any, or if a publication was unacknowledged or delivered incorrectly.
 """
 
 from __future__ import annotations
@@ -55,15 +44,14 @@ from cluster.messages import CONNECTION_POINT
 
 DRAIN_S = 30.0
 WARM_UP_S = 1.0
-"""Delays of the first second are not counted, however soon the queues are full."""
+"""The minimum time at the start of a load that is excluded from the latency results."""
 WITHOUT, WITH = "without", "with"
 EVERYTHING = "not exists no_such_attribute"
 
 
 @dataclass
 class Part:
-    """What one load has left. slow: as `slow` sends it. cpu_s, rss_mb: of each process, its seconds in this load and
-    its megabytes at the end of it."""
+    """The raw observations of one load. `slow` is the result of the slow subscribers' process."""
 
     due: Floats
     acknowledged: Floats
@@ -75,7 +63,7 @@ class Part:
 
 
 def books(part: Part, publishers: int) -> tuple[int, int, int]:
-    """Return of the slow ones: what neither came nor was told as dropped, doubles, and what was dropped."""
+    """Return the slow subscribers' counts of unaccounted, duplicated and dropped notifications."""
     untold = doubled = dropped = 0
     total = len(part.due)
     for got, drops, _ in part.slow:
@@ -91,33 +79,31 @@ def books(part: Part, publishers: int) -> tuple[int, int, int]:
 
 
 def judge(part: Part, publishers: int, expected: Expected) -> Counts:
-    """Return what was wrong for the others."""
+    """Count the delivery errors of the normal subscribers."""
     seen = Seen(part.due, part.acknowledged, publishers, part.logs, expected, [], part.trouble)
     return count(seen)[0]
 
 
 def full_s(options: argparse.Namespace) -> float:
-    """Return after how many seconds of a load the queue of one that reads nothing is full."""
+    """Return the seconds until the queue of a subscriber that never reads is full."""
     return float((options.window + options.queue) / options.rate)
 
 
 def load_s(options: argparse.Namespace) -> float:
-    """Return how long one load lasts."""
     return float(options.seconds / (2 * options.rounds))
 
 
 def p99s_ms(delays: Iterable[Floats]) -> list[float]:
-    """Return the p99 of each load that has any delays."""
+    """Return the p99 latency of each load that delivered notifications."""
     return [round(float(np.quantile(one, 0.99)) * 1e3, 3) for one in delays if len(one)]
 
 
 def ratio(without: list[float], slowed: list[float]) -> float | None:
-    """Return the median of the second over that of the first."""
     return round(statistics.median(slowed) / statistics.median(without), 3) if without and slowed else None
 
 
 def cpu_of(parts: Iterable[Part]) -> dict[str, float]:
-    """Return each process's seconds over these loads."""
+    """Return each process's total CPU seconds over the given loads."""
     total: dict[str, float] = {}
     for part in parts:
         for name, seconds in part.cpu_s.items():
@@ -126,12 +112,12 @@ def cpu_of(parts: Iterable[Part]) -> dict[str, float]:
 
 
 def seconds_of(layer: str, cpu: dict[str, float]) -> float:
-    """Return what the slices of a layer have used."""
+    """Return the total CPU seconds of a layer's slices."""
     return sum(seconds for name, seconds in cpu.items() if name.rpartition(" ")[0] == layer)
 
 
 def delays_s(part: Part, publishers: int, warm_up_s: float = WARM_UP_S) -> Floats:
-    """Return the delays of the others' notifications, without the beginning."""
+    """Return the normal subscribers' latencies, excluding the warm-up."""
     found = [np.zeros(0)]
     for log in part.logs:
         rows = arrived(log, publishers)
@@ -142,7 +128,6 @@ def delays_s(part: Part, publishers: int, warm_up_s: float = WARM_UP_S) -> Float
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run a cluster with both loads; return the figures."""
     from actors.launch import launch
     from cluster.config import ClientPort, Config, Flow, Layers
 
@@ -175,7 +160,6 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 def figures(
     options: argparse.Namespace, others: int, parts: dict[str, list[Part]], expected: Expected
 ) -> dict[str, Any]:
-    """Return what the loads have found."""
     everything = [*parts[WITHOUT], *parts[WITH]]
     counts = [judge(part, options.publishers, expected) for part in everything]
     told = [books(part, options.publishers) for part in everything]
@@ -232,7 +216,7 @@ async def _part(
     filters: list[str],
     expected: Expected,
 ) -> Part:
-    """Run one load from its beginning to its end."""
+    """Run one load with new clients."""
     workers = Workers()
     end = workers.context.Value("d", float("inf"), lock=False)
     latest = workers.context.Array("d", options.publishers, lock=False)
@@ -278,11 +262,10 @@ async def _part(
 
 
 WRONG = ("lost", "doubled", "out_of_order", "oracle_differences", "untold", "unacknowledged", "lost_roles", "trouble")
-"""Of these there must be none."""
+"""Result keys that must be zero or empty for the run to pass."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was wrong."""
     parser = argparse.ArgumentParser(prog="bench.slow", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument(
         "--clients", type=int, default=100, help="subscribers; a tenth is slow, a hundredth never reads"

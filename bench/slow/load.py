@@ -1,8 +1,4 @@
-"""The slow subscribers' process: each wants everything, and reads at its own pace or not at all.
-
-It is not the process of the others, whose delays are measured: what a slow one takes of its own loop delays nobody
-else's notifications.
-"""
+"""The slow subscribers, which run in their own process so that they cannot delay the measured subscribers."""
 
 from __future__ import annotations
 
@@ -19,13 +15,15 @@ from bench.common.process import run
 from cluster import Client, connect
 
 REST_S = 3.0
-"""Without a notification for so long, a slow one has everything."""
+"""A slow subscriber is considered drained once it has received nothing for this long."""
 NEVER = float("inf")
 
 
 @dataclass
 class _Reader:
-    """A slow subscriber. pace: seconds between two notifications; infinite: none until the end; 0: as they come."""
+    """A subscriber that waits `pace` seconds after each notification. At infinity, it reads only after the load
+    ends.
+    """
 
     client: Client
     pace: float
@@ -78,7 +76,8 @@ async def _slow(
 def slow(
     urls: list[str], run_name: str, paces: list[float], filter: str, policy: Any, window: int, pipe: Connection
 ) -> None:
-    """The slow ones' process. Sends None when they are there; gets None when the load is over; sends, for each, the
-    sequences it got by publisher, what was dropped by reason, and how often it reconnected.
+    """Run the slow subscribers' process. It sends None when ready, and drains its queues when it receives None.
+
+    It then sends each client's received sequence numbers by publisher, drop counts by reason, and reconnect count.
     """
     run(_slow(urls, run_name, paces, filter, policy, window, pipe))

@@ -1,1 +1,1 @@
-"""`python -m bench.spark`; `command.py` describes the method."""
+"""Benchmark of the matched output and its Spark source. See `command.py`."""

@@ -1,31 +1,19 @@
-"""Spark and the matched output: how fast it reads, how late a row is, and what writing costs an exit point.
+"""Measure how fast Spark reads the matched output, the streaming latency, and the cost of writing.
 
     uv run python -m bench.spark --rows 5000000 --json
 
-    batch      a log of --rows readings in --slots slots and three days, in segments as an exit point seals them, is
-               read --repeats times by ours and by Spark's own Parquet reader in turn, in each of these shapes; the
-               median counts, and one reading of each goes before:
-                   all      all columns into nothing
-                   named    slot, time_released and numbers into nothing, for ours named by option `columns`
-                   sums     count, mean and maximum of a number by slot, of columns that are named for ours
-                   unnamed  the same, and nobody names them: Spark does not tell a source in Python what a query uses
-               Then a streaming query takes it in ten micro-batches into Parquet files of four columns.
-    streaming  the real writer (bench.spark.load) writes --stream-rate rows a second for --stream-s seconds, in segments
-               of --segment-age-s; a query with a trigger of 1 s, and then another of 2 s, puts them into Parquet files.
-               A row's delay is from its time_released until the sink counts the batch it is in (the time of the sink's
-               own record). Rows released in the first --warm-up-s, while Spark starts, have no delay but are counted.
-    writing    a cluster whose exit point writes --write-rate publications a second, against one without output, and
-               --stored-rate that ask to be told when they are stored: see bench.spark.exit_point.
+    batch      Compares Kittiwake's source with Spark's Parquet reader, by the median of --repeats runs of each query:
+                   all      read all columns
+                   named    read three columns, selected with the option `columns`
+                   sums     aggregate by slot, with `columns`
+                   unnamed  the same without `columns`; Spark does not prune columns for Python sources
+               A streaming query then reads the same log in ten micro-batches.
+    streaming  Follows a live writer (bench.spark.load) with each --trigger-s. Latency runs from a row's
+               time_released to the sink's commit, and excludes the first --warm-up-s.
+    writing    Measures an exit point with and without output (bench.spark.exit_point).
 
-ours_rows_per_second, parquet_rows_per_second, read_ratio: of all columns; by shape in shapes.
-named_read_ratio: the worse of named and sums.
-streaming_rows_per_second; bytes_per_row: of the log's segments.
-streaming_delay_s (trigger of 1 s), streaming_delay_2s_trigger_s: p50, p95, max, rows, and segments: sealed, and left
-    after merging.  segment_age_s: at which that was; the product's default is 5, to which the rest of the delay adds.
-writer_cpu_share: of one core.  stored_ack_ms: p50, p99, max.
-rows: in all logs.  lost, doubled: by (slot, offset), over every log: batch, streaming at full speed, both live queries;
-    of the cluster by the publisher's numbers.
-The exit status is 1 if anything was lost or doubled, with --bars also if a figure misses its bar.
+`read_ratio` is Kittiwake's time divided by the Parquet reader's for `all`; `named_read_ratio` is the worse of `named`
+and `sums`. The exit status is 1 if a row was lost or duplicated or, with --bars, if a performance target was missed.
 """
 
 from __future__ import annotations
@@ -65,7 +53,7 @@ from cluster.spark import read, session
 DAY_US = 86_400_000_000
 START_US = 1_735_689_600_000_000
 SEALED_ROWS = 60_000
-"""About what a write-ahead file of the default size holds."""
+"""Rows per segment: about the capacity of a write-ahead file of the default size."""
 MICRO_BATCHES = 10
 BARS = {
     "read_ratio": 2.0,
@@ -79,14 +67,14 @@ NAMED = ("slot", "time_released", "numbers")
 
 @dataclass
 class Count:
-    """Rows of all logs so far, and what of them was lost or doubled."""
+    """Running totals of written, lost and duplicated rows."""
 
     rows: int = 0
     lost: int = 0
     doubled: int = 0
 
     def compare(self, written: dict[int, int], found: pa.Table | dict[int, tuple[int, int]]) -> None:
-        """Compare the rows by slot that a log has with those found: their slots and offsets, or (rows, distinct)."""
+        """Count lost and duplicated rows. `found` is a table of slots and offsets, or (rows, distinct rows) by slot."""
         if not isinstance(found, dict):
             slots, offsets = (found.column(name).to_numpy() for name in ("slot", "offset"))
             found = {
@@ -101,14 +89,12 @@ class Count:
 
 @dataclass
 class Figures:
-    """What is printed in the end."""
-
     values: dict[str, object] = field(default_factory=dict)
     count: Count = field(default_factory=Count)
 
 
 def fill(folder: Path, rows: int, slots: int) -> float:
-    """Write a log; return the bytes of a row."""
+    """Write a log of generated readings and return its size in bytes per row."""
     readings = list(CityGenerator(min(rows, 20_000), seed=1))
     for slot in range(slots):
         mine = rows // slots + (slot < rows % slots)
@@ -138,25 +124,23 @@ def fill(folder: Path, rows: int, slots: int) -> float:
 
 
 def timed(work: Callable[[], object]) -> float:
-    """Return how many seconds it takes."""
     begin = time.perf_counter()
     work()
     return time.perf_counter() - begin
 
 
 def into_nothing(frame: DataFrame) -> None:
-    """Have all rows and columns made."""
+    """Evaluate the whole frame and discard the result."""
     frame.write.format("noop").mode("overwrite").save()
 
 
 def sums(frame: DataFrame) -> DataFrame:
-    """Return a small table of all rows."""
     value = frame.numbers["no2"]
     return frame.groupBy("slot").agg(sql.count("*"), sql.avg(value), sql.max(value), sql.max("time_released"))
 
 
 def shapes(spark: SparkSession, folder: str) -> dict[str, dict[str, Callable[[], DataFrame]]]:
-    """Return the queries by shape, by whose reader."""
+    """Return the query builders, keyed by query name and then by reader."""
 
     def parquet() -> DataFrame:
         return spark.read.parquet(folder)
@@ -176,7 +160,7 @@ def shapes(spark: SparkSession, folder: str) -> dict[str, dict[str, Callable[[],
 
 
 def batch(spark: SparkSession, folder: Path, rows: int, repeats: int, figures: Figures) -> None:
-    """Read the log both ways, in each shape."""
+    """Time each batch query with both readers."""
     found: dict[str, dict[str, Any]] = {}
     for shape, readers in shapes(spark, str(folder)).items():
         times: dict[str, list[float]] = {"ours": [], "parquet": []}
@@ -204,7 +188,7 @@ def batch(spark: SparkSession, folder: Path, rows: int, repeats: int, figures: F
 
 
 def through(spark: SparkSession, folder: Path, work: Path, rows: int, figures: Figures) -> None:
-    """Have a streaming query read the log as fast as it can."""
+    """Measure the throughput of a streaming query over the whole log."""
     limit = max(1, math.ceil(rows / MICRO_BATCHES))
     frame = spark.readStream.format("kittiwake").option("maxOffsetsPerTrigger", limit).load(str(folder))
     writer = frame.select("slot", "offset", "numbers", "strings").writeStream.format("parquet")
@@ -217,7 +201,7 @@ def through(spark: SparkSession, folder: Path, work: Path, rows: int, figures: F
 
 
 def settled(begin: Callable[[], StreamingQuery], wait: Callable[[StreamingQuery], object]) -> None:
-    """Wait for a query, then stop it; begin again if its Python process was not there within Spark's 10 s."""
+    """Run and stop a streaming query. Retry if its Python worker misses Spark's 10 s startup timeout."""
     while True:
         query = begin()
         try:
@@ -231,7 +215,7 @@ def settled(begin: Callable[[], StreamingQuery], wait: Callable[[StreamingQuery]
 
 
 def counted_rows(sink: Path, columns: tuple[str, ...] = ("slot", "offset")) -> tuple[pa.Table, Any]:
-    """Return the rows that a file sink counts, and for each when it did, in seconds since 1970."""
+    """Return the rows that a file sink has committed, and the Unix time of each row's commit."""
     tables: list[pa.Table] = []
     times: list[Any] = []
     seen: set[str] = set()
@@ -240,7 +224,7 @@ def counted_rows(sink: Path, columns: tuple[str, ...] = ("slot", "offset")) -> t
         when = record.stat().st_mtime_ns / 1e9
         for line in record.read_text().splitlines()[1:]:
             path = unquote(urlparse(json.loads(line)["path"]).path)
-            if path not in seen:  # a compacted record has the former ones' files again
+            if path not in seen:  # a compacted commit record repeats earlier files
                 seen.add(path)
                 tables.append(pq.ParquetFile(path).read(columns=list(columns)))
                 times.append(np.full(len(tables[-1]), when))
@@ -251,7 +235,7 @@ def counted_rows(sink: Path, columns: tuple[str, ...] = ("slot", "offset")) -> t
 
 
 def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Namespace, figures: Figures) -> None:
-    """Follow the real writer; see the module."""
+    """Measure the latency of a streaming query that follows a live writer."""
     folder, sink = work / f"live-{trigger_s:g}", work / f"live-sink-{trigger_s:g}"
     load = start_load(folder, options.stream_rate, options.stream_s, options.segment_age_s)
     try:
@@ -268,7 +252,7 @@ def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Na
     found, times = counted_rows(sink, ("slot", "offset", "time_released"))
     figures.count.compare({0: written["rows"]}, found)
     figures.count.rows += written["rows"]
-    # Spark writes timestamps of nanoseconds.
+    # Spark writes timestamps in nanoseconds.
     released = found.column("time_released").cast(pa.timestamp("us", tz="UTC")).cast(pa.int64()).to_numpy() / 1e6
     late = (times - released)[released >= written["first_us"] / 1e6 + options.warm_up_s]
     name = "streaming_delay_s" if trigger_s == 1 else f"streaming_delay_{trigger_s:g}s_trigger_s"
@@ -283,7 +267,6 @@ def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Na
 
 
 def start_load(folder: Path, rate: float, seconds: float, segment_age_s: float) -> subprocess.Popen[str]:
-    """Start bench.spark.load."""
     arguments = ["--folder", folder, "--rate", rate, "--seconds", seconds, "--segment-age-s", segment_age_s]
     return subprocess.Popen(
         [sys.executable, "-m", "bench.spark.load", *map(str, arguments)],
@@ -294,7 +277,7 @@ def start_load(folder: Path, rate: float, seconds: float, segment_age_s: float) 
 
 
 def wait_for_log(folder: Path, load: subprocess.Popen[str]) -> None:
-    """Return when the log has rows."""
+    """Wait until the writer has sealed its first segment."""
     while True:
         if load.poll() is not None:
             raise RuntimeError(f"the writer ended with status {load.returncode}")
@@ -304,7 +287,7 @@ def wait_for_log(folder: Path, load: subprocess.Popen[str]) -> None:
 
 
 def writing(options: argparse.Namespace, figures: Figures) -> None:
-    """Have exit points write, in a process of its own: Ray and Spark do not meet."""
+    """Run the exit point benchmark in a subprocess, to keep Ray and Spark apart."""
     arguments: dict[str, object] = {
         "--rate": options.write_rate,
         "--seconds": options.write_s,
@@ -332,7 +315,6 @@ def writing(options: argparse.Namespace, figures: Figures) -> None:
 
 
 def measure(spark: SparkSession, options: argparse.Namespace) -> dict[str, Any]:
-    """Run all parts; returns what is to be printed."""
     figures = Figures()
     with tempfile.TemporaryDirectory(dir=options.folder, prefix="kittiwake-bench-") as folder:
         work = Path(folder)
@@ -360,7 +342,6 @@ def measure(spark: SparkSession, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the benchmark; returns the exit status."""
     options = parser().parse_args(arguments)
     spark = session("bench", **{"spark.driver.memory": options.memory})
     try:

@@ -1,18 +1,14 @@
-"""What writing costs an exit point that runs, and when a publisher hears that its publication is stored.
+"""Measure the CPU cost of matched output in an exit point, and the latency of ack="stored".
 
     uv run python -m bench.spark.exit_point --rate 5000 --seconds 8 --stored-rate 1000 --stored-s 8
 
-A cluster on Ray, one process a layer, with one client that subscribes to everything and one that publishes readings of
-the generator, so that each matches; first without matched output, then with it (segments of the default age). Prints
-one JSON object:
+Runs a cluster in which every publication matches, first with output off and then on, and prints one JSON object:
 
-    exit_point_cpu_share        {off, on}: processor seconds of a second that the exit point's process took at --rate,
-                                by the kernel's accounts, after --warm-up-s of the same
-    rates                       {off, on}: publications a second while that was so; below --rate the broker was busy
-    writer_cpu_share            on - off: appending, syncing, sealing, merging, and what it does to the rest
-    stored_ack_ms               {p50, p99, max}: from when a publication was due until it is acknowledged as stored
-                                (ack="stored": each fdatasync is shared by all that wait), at --stored-rate, one by one
-    rows, lost, doubled         of the output: every publication of the second cluster has to be there once
+    exit_point_cpu_share  the exit point's CPU load at --rate, in cores
+    rates                 the achieved publications per second
+    writer_cpu_share      the difference between the two CPU loads
+    stored_ack_ms         latency from the scheduled send to the acknowledgement, at --stored-rate
+    rows, lost, doubled   publications, and those that are missing or duplicated in the output
 """
 
 from __future__ import annotations
@@ -41,14 +37,13 @@ DISTINCT = 5000
 
 
 def readings() -> Iterator[dict[str, Any]]:
-    """Return readings without end."""
     made = list(CityGenerator(DISTINCT, seed=1))
     while True:
         yield from made
 
 
 async def paced(rate: float, seconds: float, given: Iterator[dict[str, Any]]) -> AsyncIterator[dict[str, Any]]:
-    """Yield readings at a rate, a few every hundredth of a second."""
+    """Yield `rate` readings per second, in bursts every 10 ms."""
     begin, number = time.monotonic(), 0
     while number < rate * seconds:
         due = min(int((time.monotonic() - begin) * rate) + 1, int(rate * seconds))
@@ -59,7 +54,7 @@ async def paced(rate: float, seconds: float, given: Iterator[dict[str, Any]]) ->
 
 
 async def stored_delays(client: Client, rate: float, seconds: float, given: Iterator[dict[str, Any]]) -> list[float]:
-    """Publish one by one, open loop; return how many seconds after it was due each was acknowledged as stored."""
+    """Publish single readings at a fixed rate with ack="stored", and return their latencies in seconds."""
     delays: list[float] = []
 
     async def one(due: float, reading: dict[str, Any]) -> None:
@@ -76,13 +71,11 @@ async def stored_delays(client: Client, rate: float, seconds: float, given: Iter
 
 
 async def consume(notifications: Any) -> None:
-    """Read and throw away."""
     async for _ in notifications:
         pass
 
 
 async def measure(options: argparse.Namespace, directory: Path, output: bool) -> dict[str, Any]:
-    """Run a cluster with or without output."""
     from actors.launch import launch
 
     settings = OutputSettings(path=str(directory / "output")) if output else OutputSettings()
@@ -112,7 +105,7 @@ async def measure(options: argparse.Namespace, directory: Path, output: bool) ->
 
 
 def counts(folder: Path, published: int) -> dict[str, int]:
-    """Compare the output with what was published, by one publisher: sequences from 1 on, each once."""
+    """Count the lost and duplicated rows in the output of a single publisher."""
     log = open_log(folder)
     parts = [
         table.column("sequence").to_numpy()
@@ -125,7 +118,7 @@ def counts(folder: Path, published: int) -> dict[str, int]:
 
 
 def measured(options: argparse.Namespace) -> dict[str, Any]:
-    """Measure both ways."""
+    """Measure with output off and on, and combine the results."""
     with tempfile.TemporaryDirectory(dir=options.folder, prefix="kittiwake-bench-") as folder:
         off = run(measure(options, Path(folder, "off"), False))
         on = run(measure(options, Path(folder, "on"), True))
@@ -160,7 +153,6 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run; returns the exit status."""
     found = measured(parser().parse_args(arguments))
     print(json.dumps(found), flush=True)
     return 1 if found["lost"] or found["doubled"] else 0

@@ -1,13 +1,11 @@
-"""An exit point's writer under load, in a process of its own: python -m bench.spark.load --folder OUT --rate 5000
+"""Run the matched output writer under load: python -m bench.spark.load --folder OUT --rate 5000
 
-Feeds the real writer of matched output what an exit point's machine would give it, every 10 ms a batch of readings of
-the generator, each matched by two clients' subscriptions, all with `ack="stored"`. Prints one JSON object:
+Appends a batch of generated readings every 10 ms, each matched by two clients. Prints one JSON object:
 
-    rows        written, and first_us, last_us: time_released of the first and of the last
-    segments    sealed
-    cpu_share   processor seconds that the writer took of a second: the appends in the machine's turn, syncing, sealing,
-                merging. What the feeding itself takes is not in it (it is measured in its thread and taken off).
-    stored_p99_ms   from an append until it is known to be on disk
+    rows, segments     rows written and segments sealed
+    first_us, last_us  time_released of the first and last row
+    cpu_share          the writer's CPU load in cores, excluding load generation
+    stored_p99_ms      latency from an append until it is on disk
 """
 
 from __future__ import annotations
@@ -33,11 +31,11 @@ from cluster.wire.columns import UINT32, UINT64, pack
 TICK_S = 0.01
 CLIENTS = {1: "dashboard", 2: "lab"}
 POOL = 64
-"""Different batches, used in turn."""
+"""The number of distinct batches, which are written in a cycle."""
 
 
 def batches(size: int) -> list[MatcherHits]:
-    """Return hits of `size` readings each."""
+    """Return POOL batches of `size` matched readings each."""
     readings = iter(CityGenerator(POOL * size, seed=1))
     found = []
     for _ in range(POOL):
@@ -57,7 +55,7 @@ def batches(size: int) -> list[MatcherHits]:
 
 
 class Load:
-    """Feeds one writer. figures(): what it came to."""
+    """Feeds generated matches to an OutputWriter and measures it."""
 
     def __init__(self, folder: Path, slot: int, segment_age_s: float) -> None:
         self._folder = folder
@@ -88,7 +86,6 @@ class Load:
         self._failure = error
 
     def run(self, rate: float, seconds: float) -> dict[str, float]:
-        """Feed for so long; returns the figures."""
         size = max(1, round(rate * TICK_S))
         hits = batches(size)
         self._writer.perform(NameOutputClients(list(CLIENTS.items()), []))
