@@ -15,7 +15,7 @@ from matplotlib.colors import PowerNorm
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
-from configs.grafana.asking import Series
+from configs.grafana.prometheus import Series
 from configs.grafana.units import shown
 
 _dates: Any = matplotlib.dates  # matplotlib.dates has no type annotations

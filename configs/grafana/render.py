@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from configs.grafana.asking import Prometheus, PrometheusError, Series, filled
+from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 from configs.grafana.drawing import Answer, draw
 
 FOLDER = Path(__file__).with_name("dashboards")

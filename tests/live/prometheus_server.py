@@ -11,7 +11,7 @@ from pathlib import Path
 
 import yaml
 
-from configs.grafana.asking import Prometheus, PrometheusError
+from configs.grafana.prometheus import Prometheus, PrometheusError
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 PROGRAM = shutil.which("prometheus")

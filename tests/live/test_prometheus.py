@@ -23,7 +23,7 @@ from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, Transitions
 from cluster.metrics import OUTPUT
 from configs.grafana import render
-from configs.grafana.asking import Prometheus, Series
+from configs.grafana.prometheus import Prometheus, Series
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
 from tests.live.traffic import traffic

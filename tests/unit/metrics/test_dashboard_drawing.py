@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 import pytest
 
 from configs.grafana import render
-from configs.grafana.asking import Prometheus, PrometheusError, Series, filled
+from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 from configs.grafana.drawing import Answer, draw
 from configs.grafana.units import shown
 
