@@ -53,12 +53,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--readings", type=int, default=20_000)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    figures: dict[str, object] = {}
+    measurements: dict[str, object] = {}
     for name, rule, subscribers in (("top", TOP, options.subscribers), ("count", COUNT, 1)):
         for kind, text in (("private", rule), ("shared", f"{rule} shared")):
             cost_us, results = asyncio.run(measure(text, subscribers, options.readings))
-            figures |= {f"{name}_{kind}_us": round(cost_us, 1), f"{name}_{kind}_results": results}
-    show({**figures, **environment()}, as_json=options.json)
+            measurements |= {f"{name}_{kind}_us": round(cost_us, 1), f"{name}_{kind}_results": results}
+    show({**measurements, **environment()}, as_json=options.json)
     return 0
 
 

@@ -83,7 +83,7 @@ def fold_all(rule: str, stream: Matches) -> Fold:
     return fold
 
 
-def memory_a_key(rule: str, stream: Matches) -> int:
+def bytes_per_key(rule: str, stream: Matches) -> int:
     """Return the bytes that a fold allocates per key, or 0 if it has no keys."""
     tracemalloc.start()
     fold = fold_all(rule, stream)
@@ -144,25 +144,25 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     stream = readings(options.matches, options.keys, options.seed)
-    figures: dict[str, object] = {}
+    results: dict[str, object] = {}
     decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
     begin = time.process_time()
     for arrival, _ in stream:
         decode(arrival.payload)
-    figures["attributes_us"] = round((time.process_time() - begin) / options.matches * 1e6, 2)
-    figures |= on_disk("plain", queue_commits(stream, options.commit), options.matches, options.directory)
+    results["attributes_us"] = round((time.process_time() - begin) / options.matches * 1e6, 2)
+    results |= on_disk("plain", queue_commits(stream, options.commit), options.matches, options.directory)
     for name, rule in RULES.items():
         best = 1e9
-        told = 0
+        emitted = 0
         for _ in range(options.repeats):
             begin = time.process_time()
-            told = fold_all(rule, stream).emitted
+            emitted = fold_all(rule, stream).emitted
             best = min(best, time.process_time() - begin)
-        figures[f"{name}_us"] = round(best / options.matches * 1e6, 2)
-        figures[f"{name}_bytes"] = memory_a_key(rule, stream[: 10 * options.keys])
-        figures[f"{name}_told"] = told
-        figures |= on_disk(name, fold_commits(rule, stream, options.commit), options.matches, options.directory)
-    show({**figures, **environment()}, as_json=options.json)
+        results[f"{name}_us"] = round(best / options.matches * 1e6, 2)
+        results[f"{name}_bytes"] = bytes_per_key(rule, stream[: 10 * options.keys])
+        results[f"{name}_told"] = emitted
+        results |= on_disk(name, fold_commits(rule, stream, options.commit), options.matches, options.directory)
+    show({**results, **environment()}, as_json=options.json)
     return 0
 
 

@@ -45,11 +45,11 @@ from cluster.errors import KittiwakeError
 BUSY_S = 1.0
 CONNECTING = 200
 """The number of concurrent logins during setup, limited so that setup is not itself a thundering herd."""
-DOUBLES_S = 0.3
+DUPLICATE_WAIT_S = 0.3
 WITNESS_PER_S = 100
 
 
-class Watched:
+class CountingConnector:
     """A connector that counts connection attempts and remembers the latest transport."""
 
     def __init__(self, connector: TcpConnector) -> None:
@@ -64,7 +64,7 @@ class Watched:
         return self.transport
 
 
-def way_to(url: str, tls: Tls | None) -> TcpConnector:
+def connector_for(url: str, tls: Tls | None) -> TcpConnector:
     """Return a connector for the first host in a URL."""
     host, port = parse_url(url)[0]
     return TcpConnector(host, port, tls, host)
@@ -78,8 +78,8 @@ class HerdClient:
         self.back: float | None = None
         self.round = 0
         self.heard: list[int] = []
-        self.way = Watched(way_to(url, tls))
-        self.client: Client = connect(client_id=f"herd-{number}", connector=self.way, connect_timeout_s=60.0)
+        self.connector = CountingConnector(connector_for(url, tls))
+        self.client: Client = connect(client_id=f"herd-{number}", connector=self.connector, connect_timeout_s=60.0)
 
     async def begin(self) -> asyncio.Task[None]:
         await self.client
@@ -97,9 +97,9 @@ class HerdClient:
     def cut(self, round: int) -> None:
         """Abort the connection and start a new round."""
         self.round, self.back = round, None
-        self.way.attempts = 0
-        if self.way.transport is not None:
-            self.way.transport.abort()
+        self.connector.attempts = 0
+        if self.connector.transport is not None:
+            self.connector.transport.abort()
 
     async def come_back(self) -> None:
         """Publish to the client's own subscription. The SDK sends this only after it has resubscribed."""
@@ -121,18 +121,18 @@ async def _herd(urls: list[str], ca: str | None, numbers: range, timeout_s: floa
             at = time.monotonic()
             for member in members:
                 member.cut(value)
-            ways = [asyncio.create_task(member.come_back()) for member in members]
+            publishing = [asyncio.create_task(member.come_back()) for member in members]
             while any(member.back is None for member in members) and time.monotonic() < at + timeout_s:
                 await asyncio.sleep(0.01)
-            for way in ways:
-                way.cancel()
+            for connector in publishing:
+                connector.cancel()
             back = [None if member.back is None else member.back - at for member in members]
-            pipe.send((back, sum(member.way.attempts for member in members)))
+            pipe.send((back, sum(member.connector.attempts for member in members)))
         else:
             deadline = time.monotonic() + timeout_s
             while any(value not in member.heard for member in members) and time.monotonic() < deadline:
                 await asyncio.sleep(0.01)
-            await asyncio.sleep(DOUBLES_S)
+            await asyncio.sleep(DUPLICATE_WAIT_S)
             heard = [member.heard.count(value) for member in members]
             pipe.send((heard.count(0), sum(max(count - 1, 0) for count in heard)))
     for reader in readers:
@@ -153,7 +153,7 @@ def herd(urls: list[str], ca: str | None, numbers: range, timeout_s: float, pipe
 async def _witness(url: str, ca: str | None, pipe: Connection) -> None:
     delays: list[float] = []
     tls = None if ca is None else Tls(ca)
-    async with connect(client_id="witness", connector=way_to(url, tls), connect_timeout_s=60.0) as client:
+    async with connect(client_id="witness", connector=connector_for(url, tls), connect_timeout_s=60.0) as client:
         stream = await client.subscribe("exists due")
 
         async def read() -> None:
@@ -203,7 +203,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     workers = Workers()
     names = [f"herd {place}" for place in range(options.processes)]
 
-    async def tell(order: Any) -> list[Any]:
+    async def broadcast(order: Any) -> list[Any]:
         for name in names:
             workers.send(name, order)
         return [await workers.receive(name) for name in names]
@@ -235,19 +235,19 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             calm = await delays()
             stormy: list[float] = []
             back: list[float | None] = []
-            lost = doubled = attempts = 0
-            stranger_way = way_to(broker.endpoints[0], None if ca is None else Tls(ca))
-            async with connect(client_id="stranger", connector=stranger_way) as stranger:
+            lost = duplicates = attempts = 0
+            stranger_connector = connector_for(broker.endpoints[0], None if ca is None else Tls(ca))
+            async with connect(client_id="stranger", connector=stranger_connector) as stranger:
                 for number in range(1, options.rounds + 1):
                     await delays()
-                    for some, tried in await tell(("cut", number)):
+                    for some, tried in await broadcast(("cut", number)):
                         back += some
                         attempts += tried
                     stormy += await delays()
                     await stranger.publish_many({"member": n, "stranger": number} for n in range(options.clients))
-                    for missing, again in await tell(("heard", number)):
+                    for missing, again in await broadcast(("heard", number)):
                         lost += missing
-                        doubled += again
+                        duplicates += again
             after = await cores()
             status = await broker.status()
             for name in (*names, "witness"):
@@ -266,7 +266,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "witness_ms": {"before": _delay(calm), "meanwhile": _delay(stormy)},
         "not_back": sum(one is None for one in back),
         "lost": lost,
-        "doubled": doubled,
+        "doubled": duplicates,
         "sessions": status["sessions"] - 1,  # without the witness
         "lost_roles": status["lost"],
         "cores": {"before": finite(before), "after": finite(after)},
@@ -288,9 +288,9 @@ def main(arguments: list[str] | None = None) -> int:
     if min(options.clients, options.rounds, options.connection_points, options.processes) < 1 or options.timeout <= 0:
         raise SystemExit("bench.herd: every number must be positive")
     with tempfile.TemporaryDirectory(prefix="kittiwake-herd-") as directory, contextlib.redirect_stdout(sys.stderr):
-        figures = asyncio.run(measure(options, directory))
-    show(figures, as_json=options.json)
-    return 1 if any(figures[name] for name in ("not_back", "lost", "doubled", "lost_roles")) else 0
+        results = asyncio.run(measure(options, directory))
+    show(results, as_json=options.json)
+    return 1 if any(results[name] for name in ("not_back", "lost", "doubled", "lost_roles")) else 0
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ async def measure(config: Config, history: History, repeats: int) -> dict[str, f
         await asyncio.sleep(0.01)
         waits.append(time.perf_counter() - due)
     await filling
-    figures = {
+    results = {
         "fill_s": time.perf_counter() - began,
         "fill_processor_s": time.process_time() - began_processor,
         "loop_wait_ms_p99": sorted(waits)[len(waits) * 99 // 100] * 1000,
@@ -79,12 +79,12 @@ async def measure(config: Config, history: History, repeats: int) -> dict[str, f
             began = time.perf_counter()
             chart = await history.chart(STATION, QUANTITY, days)
             times.append(time.perf_counter() - began)
-        figures[f"{name}_ms"] = statistics.median(times) * 1000
+        results[f"{name}_ms"] = statistics.median(times) * 1000
     assert [point.value for point in chart.points] == expected, "the index and the scan differ"
     began = time.perf_counter()
     scanned_week(config)
-    figures["scan_ms"] = (time.perf_counter() - began) * 1000
-    return figures | {"times_as_fast": figures["scan_ms"] / figures["week_ms"], "week_points": len(expected)}
+    results["scan_ms"] = (time.perf_counter() - began) * 1000
+    return results | {"times_as_fast": results["scan_ms"] / results["week_ms"], "week_points": len(expected)}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -98,8 +98,8 @@ def main(arguments: list[str] | None = None) -> int:
         config = config_from({"data_directory": folder, "output": {"path": "output"}})
         write_output(config, options.readings, options.seed)
         with contextlib.closing(History(config, [limit.quantity for limit in load_limits().limits])) as history:
-            figures = asyncio.run(measure(config, history, options.repeats))
-    show({**{name: round(value, 2) for name, value in figures.items()}, **environment()}, as_json=options.json)
+            results = asyncio.run(measure(config, history, options.repeats))
+    show({**{name: round(value, 2) for name, value in results.items()}, **environment()}, as_json=options.json)
     return 0
 
 

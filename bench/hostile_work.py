@@ -71,11 +71,11 @@ class World:
         connection = len(self._readers) + 1
         self._readers[connection] = FrameReader(1 << 26)
         self._assembly.feed(EDGE, ClientConnected(connection))
-        self.say(connection, frames.Hello(frames.VERSION, client_id, 1, 1024))
+        self.send(connection, frames.Hello(frames.VERSION, client_id, 1, 1024))
         return connection
 
-    def say(self, connection: int, *said: frames.Frame) -> None:
-        data = b"".join(map(encode_frame, said))
+    def send(self, connection: int, *sent: frames.Frame) -> None:
+        data = b"".join(map(encode_frame, sent))
         self._assembly.feed(EDGE, ClientBytes(connection, data, 1000 * self._now_ms))
         self.settle()
 
@@ -86,7 +86,7 @@ class World:
             return False
         first = self._acknowledged[connection] + 1
         lengths = struct.pack(f"<{len(run)}I", *map(len, run))
-        self.say(connection, frames.Publish(first, frames.ACKNOWLEDGE_MATCHED, lengths, b"".join(run)))
+        self.send(connection, frames.Publish(first, frames.ACKNOWLEDGE_MATCHED, lengths, b"".join(run)))
         return self._acknowledged[connection] == first + len(run) - 1
 
 
@@ -95,7 +95,7 @@ def filters(world: World) -> None:
     texts = costly_filters()
     for place in range(20):
         client = world.login(f"costly-{place}")
-        world.say(client, *(frames.Subscribe(n, n % 20, texts[(place + n) % len(texts)], "block") for n in range(50)))
+        world.send(client, *(frames.Subscribe(n, n % 20, texts[(place + n) % len(texts)], "block") for n in range(50)))
     for _ in range(round(1000 * SECONDS / TICK_MS)):
         world.tick()
 

@@ -32,7 +32,7 @@ from cluster.users.secrets import made_secret, stored_password, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import decode_server_frame, encode_frame
 
-AT_ONCE = 32
+CONCURRENCY = 32
 PEOPLE = 8
 """The number of users with passwords, which equals the capacity of the password verification queue."""
 SECRET = made_secret(bytes(20))
@@ -63,7 +63,7 @@ async def measured(
     used, began = cpu_s(pid), time.monotonic()
     done = 0
 
-    async def one_after_the_other() -> None:
+    async def run_sequentially() -> None:
         nonlocal done
         for said in hellos:
             found = await login((host, int(port)), said)
@@ -72,7 +72,7 @@ async def measured(
             if time.monotonic() > began + seconds:
                 return
 
-    await asyncio.gather(*(one_after_the_other() for _ in range(AT_ONCE)))
+    await asyncio.gather(*(run_sequentially() for _ in range(CONCURRENCY)))
     rate = done / (time.monotonic() - began)
     return {f"{name}_per_s": round(rate, 1), f"{name}_ms": round(1000 * (cpu_s(pid) - used) / done, 2)}
 
@@ -90,7 +90,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     from actors.launch import launch
     from cluster.config import ClientPort, Config
 
-    figures: dict[str, Any] = {}
+    results: dict[str, Any] = {}
     write_users(Path(directory) / "users.yaml")
     numbers = count(1)
     for users in (None, str(Path(directory) / "users.yaml")):
@@ -99,17 +99,17 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         async with launch(config) as broker:
             members = (await broker.status())["members"]
             (point,) = (row for row in members if row["layer"] == "connection_point")
-            figure = partial(measured, point["client_address"], point["pid"], options.seconds)
+            measure_logins = partial(measured, point["client_address"], point["pid"], options.seconds)
             if users is None:
-                figures |= await figure("none", (hello("", "", number) for number in numbers))
+                results |= await measure_logins("none", (hello("", "", number) for number in numbers))
                 continue
-            figures |= await figure("secret", (hello("device", SECRET, number) for number in numbers))
-            figures |= await figure(
+            results |= await measure_logins("secret", (hello("device", SECRET, number) for number in numbers))
+            results |= await measure_logins(
                 "password", iter([hello(f"person-{number}", "chosen", 0) for number in range(PEOPLE)])
             )
             again = (hello(f"person-{number % PEOPLE}", "chosen", number) for number in numbers)
-            figures |= await figure("password_again", again)
-    return {**figures, "environment": environment()}
+            results |= await measure_logins("password_again", again)
+    return {**results, "environment": environment()}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -118,8 +118,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-logins-") as directory, contextlib.redirect_stdout(sys.stderr):
-        figures = run(measure(options, directory))
-    show(figures, as_json=options.json)
+        results = run(measure(options, directory))
+    show(results, as_json=options.json)
     return 0
 
 

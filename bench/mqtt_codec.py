@@ -56,7 +56,7 @@ def main(arguments: list[str] | None = None) -> int:
     theirs_read = rate(lambda: read_by_mqtt5(chunk))
     ours_written = rate(lambda: [encode_publish(packet, 5) for _ in range(options.chunk)])
     theirs_written = rate(lambda: [theirs.write() for _ in range(options.chunk)])
-    figures = {
+    results = {
         "read": ours_read,
         "read_3.1.1": rate(lambda: read(old_reader, old_chunk)),
         "read_by_mqtt5": theirs_read,
@@ -66,7 +66,7 @@ def main(arguments: list[str] | None = None) -> int:
         "written_ratio": round(ours_written / theirs_written, 2),
         **environment(),
     }
-    show(figures, as_json=options.json)
+    show(results, as_json=options.json)
     return 0 if read(reader, chunk) == read_by_mqtt5(chunk) == options.chunk * (len(payload) + len(TOPIC) + 7) else 1
 
 

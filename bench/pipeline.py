@@ -173,7 +173,7 @@ def expected(publications: list[dict[str, Any]], filters: list[str], clients: in
     return counts, sums
 
 
-def judge(log: list[bytes], place: int, oracle: Expected, total: int) -> dict[str, int]:
+def check_deliveries(log: list[bytes], place: int, oracle: Expected, total: int) -> dict[str, int]:
     """Count the errors in one client's notifications for publications 1 to `total`."""
     counts, sums = oracle
     sequences = np.frombuffer(log[0], np.uint64).astype(np.int64)
@@ -247,7 +247,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         mine.send(None)
         writer.join(10)
         reader.join(10)
-    verdicts = [judge(log, place, oracle, total) for place, log in enumerate(logs)]
+    verdicts = [check_deliveries(log, place, oracle, total) for place, log in enumerate(logs)]
     delays = [np.zeros(0)]
     for log in logs:
         places = np.frombuffer(log[0], np.uint64).astype(np.int64) - 1 - WARM_UP
@@ -255,7 +255,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         delays.append((np.frombuffer(log[3], np.float64)[timed] - sent[places[timed]]) * 1e3)
     delay = np.concatenate(delays)
     last = max([end, *(float(np.frombuffer(log[3], np.float64)[-1]) for log in logs if log[3])])
-    figures: dict[str, Any] = {
+    results: dict[str, Any] = {
         "workload": options.workload,
         "subscriptions": options.subscriptions,
         "clients": options.clients,
@@ -282,7 +282,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "rss_mb": {name: round(after[name][1], 1) for name in pids} | {"publisher": round(publisher_usage[1], 1)},
         "environment": environment(),
     }
-    return figures
+    return results
 
 
 def _quantile(delay: NDArray[np.float64], q: float) -> float | None:
@@ -306,9 +306,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-bench-") as directory:
-        figures = asyncio.run(measure(options, directory))
-    show(figures, as_json=options.json)
-    failed = figures["lost"] or figures["doubled"] or figures["out_of_order"] or figures["wrong"]
+        results = asyncio.run(measure(options, directory))
+    show(results, as_json=options.json)
+    failed = results["lost"] or results["doubled"] or results["out_of_order"] or results["wrong"]
     return 1 if failed else 0
 
 

@@ -38,7 +38,7 @@ from cluster.readings import CityGenerator
 from cluster.readings.generator import READINGS_AN_HOUR
 
 QUANTITIES = ("no2", "o3", "pm10", "pm25", "so2", "co")
-QUESTION_S = 30.0
+QUERY_INTERVAL_S = 30.0
 CLOCK = re.compile(r'\{"picture":\d+,"clock":([\d.]+),"new"')
 
 
@@ -68,7 +68,7 @@ class SimulatedViewers:
             south, west = rng.uniform(41.33, 41.37), rng.uniform(2.2, 2.25)
             area = rng.choice([None, None, [south, west, south + 0.04, west + 0.07]])
             await websocket.send_json({"ask": number, "quantity": rng.choice(QUANTITIES), "area": area})
-            await asyncio.sleep(QUESTION_S * (rng.random() if number == 1 else 1))
+            await asyncio.sleep(QUERY_INTERVAL_S * (rng.random() if number == 1 else 1))
 
 
 def hold_viewers(url: str, count: int, pipe: Any) -> None:
@@ -143,10 +143,10 @@ async def measure(endpoint: str, url: str, web_pid: int, viewers: int, seconds: 
     async with aiohttp.ClientSession() as http, http.get(url):
         pass  # the web process has started when it answers
     async with connect(endpoint) as client:
-        figures = {"paced, alone": await _publish(client, seconds, paced=True) | {"web_mb": round(rss_mb(web_pid))}}
-        figures["full, alone"] = await _publish(client, seconds, paced=False)
+        results = {"paced, alone": await _publish(client, seconds, paced=True) | {"web_mb": round(rss_mb(web_pid))}}
+        results["full, alone"] = await _publish(client, seconds, paced=False)
         async with _beside(hold_subscriber, endpoint):
-            figures["full, one subscriber"] = await _publish(client, seconds, paced=False)
+            results["full, one subscriber"] = await _publish(client, seconds, paced=False)
         async with _beside(hold_viewers, url, viewers) as workers:
             for phase in ("paced", "full"):
                 before_s, begun_s = cpu_s(web_pid), time.monotonic()
@@ -154,7 +154,7 @@ async def measure(endpoint: str, url: str, web_pid: int, viewers: int, seconds: 
                 used_s, took_s = cpu_s(web_pid) - before_s, time.monotonic() - begun_s
                 workers.send("load", True)
                 delays_s, disconnected = await workers.receive("load")
-                figures[f"{phase}, viewers"] = published | {
+                results[f"{phase}, viewers"] = published | {
                     "web_cores": round(used_s / took_s, 3),
                     "web_mb": round(rss_mb(web_pid)),
                     "frames_per_s": round(len(delays_s) / took_s),
@@ -164,10 +164,10 @@ async def measure(endpoint: str, url: str, web_pid: int, viewers: int, seconds: 
                 }
             os.kill(web_pid, signal.SIGSTOP)
             try:
-                figures["full, web hung"] = await _publish(client, seconds, paced=False)
+                results["full, web hung"] = await _publish(client, seconds, paced=False)
             finally:
                 os.kill(web_pid, signal.SIGCONT)
-    return figures
+    return results
 
 
 async def _on_own_cluster(viewers: int, seconds: float) -> dict[str, dict[str, float]]:

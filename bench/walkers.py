@@ -111,7 +111,7 @@ async def walk(
     changes, busy_s = await meter()
     began = time.monotonic()
 
-    async def one_after_the_other() -> None:
+    async def run_sequentially() -> None:
         while resting and (not requests or time.monotonic() < began + options.seconds):
             walker = resting.popleft()
             walker.step()
@@ -120,7 +120,7 @@ async def walk(
             delays_ms.append(1000 * (time.monotonic() - asked))
             resting.append(walker)
 
-    await asyncio.gather(*(one_after_the_other() for _ in range(options.at_once)))
+    await asyncio.gather(*(run_sequentially() for _ in range(options.at_once)))
     steps, seconds = len(requests), time.monotonic() - began
     changes_after, busy_after_s = await meter()
     return {
@@ -157,7 +157,7 @@ async def check(walkers: list[Walker]) -> dict[str, int]:
 
 async def compare(new_client: Callable[[], Client], meter: Meter, options: argparse.Namespace) -> dict[str, Any]:
     """Measure each update method with the same walkers on the same cluster."""
-    figures = {}
+    results = {}
     async with contextlib.AsyncExitStack() as clients:
         walkers = []
         for seed in range(options.walkers):
@@ -167,8 +167,8 @@ async def compare(new_client: Callable[[], Client], meter: Meter, options: argpa
         for method in (Walker.resubscribe, Walker.update, Walker.set_context):
             for walker in walkers if method is Walker.set_context else ():
                 await walker.use_context()
-            figures[method.__name__] = await walk(walkers, method, meter, options) | await check(walkers)
-    return figures
+            results[method.__name__] = await walk(walkers, method, meter, options) | await check(walkers)
+    return results
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
@@ -204,12 +204,12 @@ def options_of(arguments: list[str] | None) -> argparse.Namespace:
 def main(arguments: list[str] | None = None) -> int:
     options = options_of(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-walkers-") as directory, contextlib.redirect_stdout(sys.stderr):
-        figures = asyncio.run(measure(options, directory))
+        results = asyncio.run(measure(options, directory))
     show(
-        {"walkers": options.walkers, "subscriptions": options.subscriptions, **figures, **environment()},
+        {"walkers": options.walkers, "subscriptions": options.subscriptions, **results, **environment()},
         as_json=options.json,
     )
-    return int(any(one["wrong"] for one in figures.values()))
+    return int(any(one["wrong"] for one in results.values()))
 
 
 if __name__ == "__main__":

@@ -26,8 +26,8 @@ from pathlib import Path
 from bench import workloads
 from bench.autoscale import pattern as autoscale_pattern
 from bench.autoscale import plot as autoscale_plot
-from bench.autoscale.report import failed, figures_of, lines
-from bench.autoscale.run import drive, make_material
+from bench.autoscale.report import failed, lines, results_of
+from bench.autoscale.run import drive, prepare_workload
 from bench.common.environment import environment
 from cluster.config import load_config
 
@@ -108,13 +108,13 @@ def main(arguments: list[str] | None = None) -> int:
     else:
         points = autoscale_pattern.tenfold(options.seconds, options.peak)
     due = autoscale_pattern.in_bursts(autoscale_pattern.due_times(points), options.burst_ms)
-    material = make_material(options)
+    material = prepare_workload(options)
     runs, rows = [], []
     for path in policies:
         print(f"{path}: {len(due)} publications in {options.seconds:g} s", file=sys.stderr)
         run = asyncio.run(drive(options, material, path, due))
         runs.append(run)
-        rows.append(figures_of(options, material, run))
+        rows.append(results_of(options, material, run))
         if options.decisions:
             from autoscaler.explain import text_of
 

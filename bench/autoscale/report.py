@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 
 from autoscaler.stages.gates import cost_per_hour
-from bench.autoscale.run import Material, PolicyRun
+from bench.autoscale.run import PolicyRun, PreparedWorkload
 from bench.common.measurements import Floats, quantiles_ms
-from bench.common.oracle import Verdict, judge, strangers
+from bench.common.oracle import Verdict, check_deliveries, count_unknown
 
 BIN_S = 1.0
 
@@ -96,14 +96,14 @@ def changes(run: PolicyRun) -> list[dict[str, Any]]:
     return found
 
 
-def figures_of(options: argparse.Namespace, material: Material, run: PolicyRun) -> dict[str, Any]:
+def results_of(options: argparse.Namespace, material: PreparedWorkload, run: PolicyRun) -> dict[str, Any]:
     due, arrival = deliveries(run)
     delay = arrival - due
     verdict = Verdict()
     for client, rows in enumerate(run.logs):
-        verdict.add(judge(rows, client, material.expected, 0, len(run.due)))
+        verdict.add(check_deliveries(rows, client, material.expected, 0, len(run.due)))
     ids = np.unique(material.expected.ids)
-    foreign = sum(strangers(rows, len(run.due), ids) for rows in run.logs)
+    foreign = sum(count_unknown(rows, len(run.due), ids) for rows in run.logs)
     seconds = run.end - run.begin
     p99 = per_second(due, delay, 0.99, seconds)
     reaction = first_reaction_s(run)
@@ -153,8 +153,8 @@ def _share(late: Any) -> float | None:
     return round(float(late.mean()), 6) if len(late) else None
 
 
-def failed(figures: dict[str, Any]) -> bool:
-    return any(figures[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
+def failed(results: dict[str, Any]) -> bool:
+    return any(results[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
 
 
 def lines(rows: list[dict[str, Any]]) -> list[str]:

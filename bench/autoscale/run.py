@@ -24,7 +24,7 @@ from autoscaler.policy_check import contradictions
 from autoscaler.policy_file import load_policy
 from bench import workloads
 from bench.common import load
-from bench.common.load import LAST_S, PATIENT, Log, account, connected_publishers, no_pauses
+from bench.common.load import LAST_S, PATIENT, Log, connected_publishers, disable_gc, finish_publishing
 from bench.common.measurements import Floats
 from bench.common.oracle import Arrived, Expected, arrived, expect, notifications_due
 from bench.common.process import run, wait_until
@@ -34,13 +34,13 @@ from cluster.admin import Admin
 from cluster.config import ClientPort, Config, Metrics, load_config
 
 DISTINCT = 2000
-LOOK_S = 0.5
-LEAST_INTERVAL_S = 0.25
+POLL_S = 0.5
+MIN_INTERVAL_S = 0.25
 """The minimum metrics and evaluation interval of an accelerated policy."""
 
 
 @dataclass
-class Material:
+class PreparedWorkload:
     """A workload and its expected matches, shared by all runs."""
 
     publications: list[dict[str, Any]]
@@ -65,10 +65,10 @@ class PolicyRun:
     trouble: list[str]
 
 
-def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
+def accelerated(policy: ScalingPolicy, times: float) -> ScalingPolicy:
     """Return the policy with all durations divided by `times`, to suit a time-compressed load.
 
-    Intervals do not go below LEAST_INTERVAL_S, and cron schedules are unchanged. An automatic forecast horizon is fixed
+    Intervals do not go below MIN_INTERVAL_S, and cron schedules are unchanged. An automatic forecast horizon is fixed
     at its initial value and then divided.
     """
     if times == 1:
@@ -87,7 +87,7 @@ def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
     document = quick(msgspec.to_builtins(policy))
     horizon = policy.forecast.horizon
     document["forecast"]["horizon"] = (HORIZON_S if horizon == "auto" else horizon) / times
-    metrics = max(LEAST_INTERVAL_S, document["metrics_interval_s"])
+    metrics = max(MIN_INTERVAL_S, document["metrics_interval_s"])
     document["metrics_interval_s"] = metrics
     for key in ("evaluate_interval_s", "look_back_period_s"):
         document[key] = max(metrics, document[key])
@@ -107,12 +107,12 @@ def quickened(policy: ScalingPolicy, times: float) -> ScalingPolicy:
     return quick_policy
 
 
-def make_material(options: argparse.Namespace) -> Material:
+def prepare_workload(options: argparse.Namespace) -> PreparedWorkload:
     source = workloads.source(options.workload, options.subscriptions, DISTINCT, options.seed)
     conditions = list(source.conditions)
     publications: list[dict[str, Any]] = list(source.publications())
     expected = expect(publications, [workloads.form(one) for one in conditions], options.clients)
-    return Material(publications, [workloads.text(one) for one in conditions], expected)
+    return PreparedWorkload(publications, [workloads.text(one) for one in conditions], expected)
 
 
 async def _publisher(
@@ -121,7 +121,7 @@ async def _publisher(
     clients = await connected_publishers(urls, publishers)
     pipe.send(None)
     begin: float = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-    no_pauses()
+    disable_gc()
     handed, before = array("d"), None
     for number, after in enumerate(np.frombuffer(due, np.float64).tolist()):
         if after != before:  # send the publications of a burst without yielding
@@ -130,7 +130,7 @@ async def _publisher(
             before = after
         handed.append(time.monotonic())
         await clients[number % publishers].publish(publications[number % len(publications)], ack="none")
-    await account(clients, handed.tobytes(), pipe)
+    await finish_publishing(clients, handed.tobytes(), pipe)
 
 
 def publisher(
@@ -138,7 +138,7 @@ def publisher(
 ) -> None:
     """Run an open-loop publisher process that sends publication i at begin + due[i].
 
-    Sends None through the pipe when ready, receives the start time, and ends as described in `account`.
+    Sends None through the pipe when ready, receives the start time, and ends as described in `finish_publishing`.
     """
     run(_publisher(urls, publications, publishers, due, pipe))
 
@@ -169,7 +169,7 @@ async def watch(admin: Admin, options: argparse.Namespace, begin: float, initial
             over = all(one["state"] != "running" for one in operations)
             if over and has_shrunk(sizes_over_time(begin, initial, operations)):
                 return
-        await asyncio.sleep(min(left, LOOK_S))
+        await asyncio.sleep(min(left, POLL_S))
 
 
 def configuration(options: argparse.Namespace, directory: str, policy: Path) -> Config:
@@ -190,10 +190,10 @@ def configuration(options: argparse.Namespace, directory: str, policy: Path) -> 
     )
 
 
-async def drive(options: argparse.Namespace, material: Material, policy_path: Path, due: Floats) -> PolicyRun:
+async def drive(options: argparse.Namespace, material: PreparedWorkload, policy_path: Path, due: Floats) -> PolicyRun:
     from actors.launch import launch
 
-    policy = quickened(load_policy(policy_path), options.quicken)
+    policy = accelerated(load_policy(policy_path), options.quicken)
     with tempfile.TemporaryDirectory(prefix="kittiwake-bench-") as directory:
         used = Path(directory) / "policy.json"  # JSON is YAML
         used.write_bytes(msgspec.json.encode(policy))

@@ -23,7 +23,7 @@ QUIET_S = 15.0
 """Missing notifications count as lost once none has arrived for this long."""
 LAST_S = 60.0
 """How long to wait for outstanding acknowledgements after the load ends."""
-DOUBLES_S = 0.3
+DUPLICATE_WAIT_S = 0.3
 """How long to wait for duplicates after all expected notifications have arrived."""
 
 
@@ -105,7 +105,7 @@ async def _subscribers(
         *(client.subscribe_many(share) for client, share in zip(clients, shares, strict=True))
     )
     pipe.send(time.monotonic() - begin)
-    no_pauses()
+    disable_gc()
     columns = [Columns() for _ in groups]
     last = [time.monotonic()]
     readers = [
@@ -117,7 +117,7 @@ async def _subscribers(
         if all(len(one.sequence) >= count for one, count in zip(columns, wanted, strict=True)):
             break
         await asyncio.sleep(0.02)
-    await asyncio.sleep(DOUBLES_S)
+    await asyncio.sleep(DUPLICATE_WAIT_S)
     pipe.send([one.log() for one in columns])
     pipe.send(trouble(clients))
     await leave(clients, readers)
@@ -139,7 +139,7 @@ def subscribers(
     run(_subscribers(urls, shares, publishers, pipe, quiet_s, options or {}))
 
 
-def no_pauses() -> None:
+def disable_gc() -> None:
     """Disable the garbage collector, whose pauses would add to the measured latency."""
     gc.collect()
     gc.freeze()
@@ -163,7 +163,7 @@ async def leave(clients: list[Client], readers: list[asyncio.Task[None]]) -> Non
         await asyncio.gather(*(client.close() for client in clients))
 
 
-async def account(clients: list[Client], handed: bytes, pipe: Connection) -> None:
+async def finish_publishing(clients: list[Client], handed: bytes, pipe: Connection) -> None:
     """Wait up to LAST_S for acknowledgements, report send times and problems, and disconnect when the parent asks."""
     deadline = time.monotonic() + LAST_S
     while any(client.unacknowledged for client in clients) and time.monotonic() < deadline:

@@ -22,7 +22,7 @@ from cluster.language.patterns import string_test
 
 Attributes = dict[str, bool | int | float | str | None]
 _EXACT_UP_TO = 2**53
-_REMEMBERED = 10_000
+_PATTERN_CACHE_SIZE = 10_000
 
 
 @dataclass
@@ -38,7 +38,7 @@ class _Column:
     pattern_rows: npt.NDArray[np.int64] | None = None
     pattern_numbers: npt.NDArray[np.int64] | None = None
     patterns: dict[tuple[str, str], int] = field(default_factory=dict)
-    remembered: dict[str, npt.NDArray[np.bool_]] = field(default_factory=dict)
+    pattern_cache: dict[str, npt.NDArray[np.bool_]] = field(default_factory=dict)
 
 
 class NumpyScan:
@@ -204,12 +204,12 @@ class NumpyScan:
 
     def _truth(self, column: _Column, value: str) -> npt.NDArray[np.bool_]:
         """Return which of a column's patterns a string satisfies."""
-        truth = column.remembered.get(value)
+        truth = column.pattern_cache.get(value)
         if truth is None:
-            if len(column.remembered) >= _REMEMBERED:
-                column.remembered.clear()
+            if len(column.pattern_cache) >= _PATTERN_CACHE_SIZE:
+                column.pattern_cache.clear()
             truth = np.array([string_test(operator, text)(value) for operator, text in column.patterns])
-            column.remembered[value] = truth
+            column.pattern_cache[value] = truth
         return truth
 
 

@@ -146,7 +146,7 @@ class Verdict:
             self.examples.append(example)
 
 
-def judge(rows: Arrived, client: int, expected: Expected, first: int, last: int) -> Verdict:
+def check_deliveries(rows: Arrived, client: int, expected: Expected, first: int, last: int) -> Verdict:
     """Check a client's notifications for the publications in range(first, last)."""
     rows = _between(rows, first, last)
     cells = len(expected.starts) - 1
@@ -180,7 +180,7 @@ def _between(rows: Arrived, first: int, last: int) -> Arrived:
     return Arrived(rows.number[chosen], rows.publisher[chosen], rows.time[chosen], rows.counts[chosen], rows.ids[kept])
 
 
-def strangers(rows: Arrived, total: int, ids: Integers) -> int:
+def count_unknown(rows: Arrived, total: int, ids: Integers) -> int:
     """Count the notifications that refer to an unknown publication or to a subscription that is not in `ids`."""
     unknown = (rows.number < 0) | (rows.number >= total)
     row = np.repeat(np.arange(len(rows.number)), rows.counts)
@@ -224,7 +224,7 @@ def churned(churn: ChurnLog) -> Churned:
     )
 
 
-def judge_churned(
+def check_churned(
     churn: Churned,
     logs: Sequence[Arrived],
     matches: Sequence[Integers],
@@ -272,11 +272,13 @@ def judge_churned(
         ]
         verdict.differences += len(arrivals) - len(known) + len(wrong)
         for number in [*missing.tolist(), *wrong.tolist()]:
-            verdict.note(_story(churn, place, number, handed, matched, number in missing, number % distinct in own))
+            verdict.note(
+                _describe_error(churn, place, number, handed, matched, number in missing, number % distinct in own)
+            )
     return verdict
 
 
-def _story(
+def _describe_error(
     churn: Churned, place: int, number: int, handed: Floats, matched: Floats, missing: bool, matches: bool
 ) -> str:
     """Describe a missing or forbidden notification of a churned subscription."""

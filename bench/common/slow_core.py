@@ -14,7 +14,7 @@ from typing import Any
 
 from cluster.messages import COORDINATOR
 
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
 class SlowCore:
@@ -87,7 +87,7 @@ async def slowed(share: float) -> asyncio.Task[None]:
 
     async def watch() -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             await look()
 
     await look()

@@ -7,7 +7,7 @@ import multiprocessing as mp
 from collections.abc import Callable
 from typing import Any
 
-ANSWER_S = 300.0
+REPLY_TIMEOUT_S = 300.0
 """The default timeout for a reply from a load generator."""
 
 
@@ -33,7 +33,7 @@ class Workers:
     def send(self, name: str, what: Any) -> None:
         self._pipes[name].send(what)
 
-    async def receive(self, name: str, timeout_s: float = ANSWER_S) -> Any:
+    async def receive(self, name: str, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
         """Return the named process's next message. Raises TimeoutError, or RuntimeError if the process has exited."""
 
         def wait() -> Any:

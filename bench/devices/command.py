@@ -40,10 +40,10 @@ GOAL_MS = 20
 BEHIND_MS = 200
 """A broker whose median latency exceeds this is not tested at higher rates."""
 
-Figures = dict[str, Any]
+BrokerResults = dict[str, Any]
 
 
-async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: float) -> Figures:
+async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: float) -> BrokerResults:
     groups = {"broker": broker.pids, "connections": broker.pids[:1], "subscribers": [workers.pids["subscribers"]]}
     total = max(round(rate * seconds), 1)
     before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
@@ -61,10 +61,10 @@ async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: 
     }
 
 
-async def load(broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace) -> Figures:
+async def load(broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace) -> BrokerResults:
     """Measure one broker. Return the results at the lowest rate, with those of all rates under "rates"."""
     workers = Workers()
-    rates: dict[int, Figures] = {}
+    rates: dict[int, BrokerResults] = {}
     try:
         workers.start("subscribers", subscribers, kind, broker.port, options.filters)
         await workers.receive("subscribers")
@@ -89,7 +89,7 @@ async def load(broker: RunningBroker, kind: type[DeviceClient], options: argpars
     }
 
 
-async def measure(options: argparse.Namespace, directory: str) -> dict[str, Figures]:
+async def measure(options: argparse.Namespace, directory: str) -> dict[str, BrokerResults]:
     found = {}
     for name in options.beside:
         if command_of(name) is None:
@@ -129,13 +129,13 @@ def main(arguments: list[str] | None = None) -> int:
     allow_open_files()
     with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory, contextlib.redirect_stdout(sys.stderr):
         brokers = asyncio.run(measure(options, directory))
-    figures = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters")}
+    results = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters")}
     if options.json:
-        figures |= brokers
+        results |= brokers
     else:
         for name, found in brokers.items():
-            figures[name] = {key: found[key] for key in ("highest_rate", "connection_kb")}
-            figures |= {f"{name} at {rate}/s": one for rate, one in found["rates"].items()}
-    show(figures | {"environment": environment()}, as_json=options.json)
+            results[name] = {key: found[key] for key in ("highest_rate", "connection_kb")}
+            results |= {f"{name} at {rate}/s": one for rate, one in found["rates"].items()}
+    show(results | {"environment": environment()}, as_json=options.json)
     own = brokers["kittiwake"]
     return 1 if own["missing"] or any(found["wrong"] for found in own["rates"].values()) else 0

@@ -166,7 +166,7 @@ class Attack:
 
     async def paced(self, works: Iterable[Callable[[], Awaitable[None]]], total: int, *, stay: bool = False) -> None:
         """Start the tasks at even intervals over the attack's duration. `stay` lifts the concurrency limit."""
-        room = asyncio.Semaphore(total if stay else CONCURRENT)
+        semaphore = asyncio.Semaphore(total if stay else CONCURRENT)
         begin = time.monotonic()
 
         async def guarded(work: Callable[[], Awaitable[None]]) -> None:
@@ -175,14 +175,14 @@ class Attack:
             except OSError:
                 self.tally.ends["refused"] += 1
             finally:
-                room.release()
+                semaphore.release()
 
         async with asyncio.TaskGroup() as group:
             for place, work in enumerate(works):
                 wait = begin + self.seconds * place / total - time.monotonic()
                 if wait > 0:
                     await asyncio.sleep(wait)
-                await room.acquire()
+                await semaphore.acquire()
                 group.create_task(guarded(work))
 
 

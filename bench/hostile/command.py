@@ -46,7 +46,7 @@ SETTLE_S = 0.5
 """Time added to each attack, so that the broker's cleanup is not counted in the next quiet period."""
 CHEAP = ("random bytes", "cut and closed", "cut and held", "100 MB first frame")
 SAMPLE_S = 0.1
-KNOCK_S = 0.5
+LOGIN_INTERVAL_S = 0.5
 NICE = 10
 
 
@@ -145,7 +145,7 @@ class Sampler:
         return {name: round(max(sizes[name] for sizes in seen) - base[name], 2) for name in self.pids}
 
 
-class Knocker:
+class LoginProbe:
     """Repeatedly measures how long a new client takes to log in and subscribe."""
 
     def __init__(self, url: str) -> None:
@@ -162,7 +162,7 @@ class Knocker:
                     self.times_ms.append((begin, (time.monotonic() - begin) * 1e3))
             except KittiwakeError as error:
                 self.failures.append(str(error))
-            await asyncio.sleep(KNOCK_S)
+            await asyncio.sleep(LOGIN_INTERVAL_S)
 
 
 def quantiles(delays_ms: NDArray[np.float64] | list[float]) -> dict[str, float | None]:
@@ -191,7 +191,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     context = mp.get_context("spawn")
     loop = asyncio.get_running_loop()
 
-    async def told(pipe: Connection) -> Any:
+    async def receive(pipe: Connection) -> Any:
         return await loop.run_in_executor(None, pipe.recv)
 
     async with launch(config, fresh=True) as broker:
@@ -200,7 +200,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         reader_pipe, theirs = context.Pipe()
         reader = context.Process(target=subscriber, args=(url, theirs), daemon=True)
         reader.start()
-        await told(reader_pipe)
+        await receive(reader_pipe)
         writer_pipe, theirs = context.Pipe()
         writer = context.Process(target=publisher, args=(url, options.rate, theirs), daemon=True)
         writer.start()
@@ -208,24 +208,24 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         args = ((host, int(port)), names, options.seconds / 2, options.scale, options.seed, theirs)
         enemy = context.Process(target=attacker, args=args, daemon=True)
         enemy.start()
-        await told(attack_pipe)  # exclude the process's startup from the measurement
+        await receive(attack_pipe)  # exclude the process's startup from the measurement
         await asyncio.sleep(WARM_UP_S)
         sampler = Sampler({f"{row['layer']} {row['slot']}": row["pid"] for row in (await broker.status())["members"]})
-        knocker = Knocker(url)
-        helpers = [asyncio.create_task(sampler.run()), asyncio.create_task(knocker.run())]
+        probe = LoginProbe(url)
+        helpers = [asyncio.create_task(sampler.run()), asyncio.create_task(probe.run())]
         attack_pipe.send(None)
         windows: list[tuple[str, float, float, float, Any]] = []
-        while (row := await told(attack_pipe)) is not None:
+        while (row := await receive(attack_pipe)) is not None:
             windows.append(row)
         await asyncio.sleep(SETTLE_S)
         for helper in helpers:
             helper.cancel()
         status = await broker.status()
         writer_pipe.send(None)
-        due_bytes, writer_reconnections = await told(writer_pipe)
+        due_bytes, writer_reconnections = await receive(writer_pipe)
         due = np.frombuffer(due_bytes, np.float64)
         reader_pipe.send(len(due))
-        number_bytes, time_bytes, dropped, reader_reconnections = await told(reader_pipe)
+        number_bytes, time_bytes, dropped, reader_reconnections = await receive(reader_pipe)
         for process in (writer, reader, enemy):
             process.join(10)
     numbers = np.frombuffer(number_bytes, np.int64)
@@ -239,8 +239,8 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             chosen |= (sent >= begin) & (sent < end)
         return quantiles(delays[chosen])
 
-    def knocks(*spans: tuple[float, float]) -> dict[str, float | None]:
-        return quantiles([took for when, took in knocker.times_ms if any(begin <= when < end for begin, end in spans)])
+    def login_latency(*spans: tuple[float, float]) -> dict[str, float | None]:
+        return quantiles([took for when, took in probe.times_ms if any(begin <= when < end for begin, end in spans)])
 
     calm = [(quiet, begin) for _, quiet, begin, _, _ in windows]
     hostile = {name: (begin, end) for name, _, begin, end, _ in windows}
@@ -282,8 +282,8 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "out_of_order": int((np.diff(numbers) < 0).sum()),
         "dropped": dropped,
         "victim_reconnections": writer_reconnections + reader_reconnections,
-        "login_ms": {"before": knocks(*calm), "during": knocks(*hostile.values())},
-        "logins_failed": len(knocker.failures),
+        "login_ms": {"before": login_latency(*calm), "during": login_latency(*hostile.values())},
+        "logins_failed": len(probe.failures),
         "cheap": {
             "p99_before_ms": before_cheap,
             "p99_ms": cheap,
@@ -305,15 +305,15 @@ def _ratio(during: float | None, before: float | None) -> float | None:
     return round(during / before, 2) if during and before else None
 
 
-def table(figures: dict[str, Any]) -> Iterable[str]:
+def table(results: dict[str, Any]) -> Iterable[str]:
     yield f"{'attack':20} {'connections':>11}  {'p99 ms before, in it':>20}  {'RSS growth, MB':28}  how they ended"
-    for name, row in figures["attacks"].items():
+    for name, row in results["attacks"].items():
         role, growth = max(row["rss_growth_mb"].items(), key=lambda item: item[1])
         ends = ", ".join(f"{end} {count:,}" for end, count in row["ends"].items())
         victim = f"{row['victim_before_ms']['p99']} {row['victim_ms']['p99']}"
         yield f"{name:20} {row['connections']:11,}  {victim:>20}  {f'{growth:.1f} ({role})':28}  {ends}"
     yield ""
-    for key, value in figures.items():
+    for key, value in results.items():
         if key != "attacks":
             yield f"{key:22} {value}"
 
@@ -328,9 +328,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-hostile-") as directory:
-        figures = asyncio.run(measure(options, directory))
+        results = asyncio.run(measure(options, directory))
     if options.json:
-        print(json.dumps(figures))
+        print(json.dumps(results))
     else:
-        print("\n".join(table(figures)))
-    return 1 if figures["lost"] or figures["doubled"] or figures["out_of_order"] else 0
+        print("\n".join(table(results)))
+    return 1 if results["lost"] or results["doubled"] or results["out_of_order"] else 0

@@ -143,18 +143,18 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             )
             await workers.receive("publishers")
 
-            async def carry_out(phase: Phase) -> Phase:
+            async def execute(phase: Phase) -> Phase:
                 workers.send("publishers", phase)
                 carried_out = await workers.receive("publishers", phase.seconds + 60)
                 assert isinstance(carried_out, Phase), "the answer to a phase"
                 return carried_out
 
-            warm_up = await carry_out(Phase("warm up", None, options.calibrate / 2))
-            closed = await carry_out(Phase("calibrate", None, options.calibrate / 2))
+            warm_up = await execute(Phase("warm up", None, options.calibrate / 2))
+            closed = await execute(Phase("calibrate", None, options.calibrate / 2))
             capacity = closed.per_s
-            calm = await carry_out(Phase("calm", 0.5 * capacity, options.calm))
-            over = await carry_out(Phase("overload", options.factor * capacity, options.seconds))
-            after = await carry_out(Phase("after", 0.5 * capacity, options.after))
+            calm = await execute(Phase("calm", 0.5 * capacity, options.calm))
+            over = await execute(Phase("overload", options.factor * capacity, options.seconds))
+            after = await execute(Phase("after", 0.5 * capacity, options.after))
             workers.send("publishers", None)
             batches, total = await workers.receive("publishers")
             trouble: list[str] = await workers.receive("publishers")
@@ -242,7 +242,7 @@ def main(arguments: list[str] | None = None) -> int:
     if min(options.seconds, options.factor, options.calibrate, options.calm, options.after, options.clients) <= 0:
         raise SystemExit("bench.overload: every number must be positive")
     with tempfile.TemporaryDirectory(prefix="kittiwake-overload-") as directory, contextlib.redirect_stdout(sys.stderr):
-        figures = asyncio.run(measure(options, directory))
-    show(figures, as_json=options.json)
-    wrong = any(figures[name] for name in WRONG)
-    return 1 if wrong or (options.bars and not all(figures["bars"].values())) else 0
+        results = asyncio.run(measure(options, directory))
+    show(results, as_json=options.json)
+    wrong = any(results[name] for name in WRONG)
+    return 1 if wrong or (options.bars and not all(results["bars"].values())) else 0

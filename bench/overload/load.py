@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
 
-from bench.common.load import connected_publishers, leave, no_pauses, trouble
+from bench.common.load import connected_publishers, disable_gc, leave, trouble
 from bench.common.process import run
 from cluster import Client
 from cluster.errors import KittiwakeError
@@ -148,7 +148,7 @@ async def _publish(
     urls: list[str], publications: Sequence[dict[str, Any]], publishers: int, drain_s: float, pipe: Connection
 ) -> None:
     clients = await connected_publishers(urls, publishers)
-    no_pauses()
+    disable_gc()
     load = _Load(clients, publications)
     pipe.send(None)
     loop = asyncio.get_running_loop()

@@ -40,7 +40,7 @@ from bench.common.process import free_ports
 from bench.common.workers import Workers
 from bench.recovery import load as recovery_load
 from bench.recovery.faults import ROLES, Injector
-from bench.recovery.report import WINDOW_S, Seen, failed, figures_of
+from bench.recovery.report import WINDOW_S, Seen, failed, results_of
 from bench.scaling.command import slices, slices_text
 from cluster import connect
 from cluster.messages import CONNECTION_POINT
@@ -113,7 +113,7 @@ def session_options() -> dict[str, Any]:
     return options
 
 
-def ways(endpoints: Sequence[str], first: int) -> str:
+def failover_url(endpoints: Sequence[str], first: int) -> str:
     """Return a URL that lists all connection points, starting at index `first`."""
     hosts = [endpoint.removeprefix("kittiwake://") for endpoint in endpoints]
     return "kittiwake://" + ",".join(hosts[first:] + hosts[:first])
@@ -151,7 +151,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     end = workers.context.Value("d", float("inf"), lock=False)
     latest = workers.context.Array("d", options.publishers, lock=False)
     async with launch(config) as broker:
-        urls = [ways(broker.endpoints, place) for place in range(places)]
+        urls = [failover_url(broker.endpoints, place) for place in range(places)]
         shares = [filters[place :: options.clients] for place in range(options.clients)]
         injector = Injector(
             lambda: read_status(config),
@@ -201,11 +201,11 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             workers.close()
     due = begin + np.arange(len(acknowledged)) / options.rate
     seen = Seen(due, acknowledged, options.publishers, logs, expected, injector.faults, trouble)
-    figures = figures_of(seen)
+    results = results_of(seen)
     return {
         "role": options.role,
         "signal": options.signal,
-        **figures,
+        **results,
         "given_up": injector.given_up,
         "wanted": options.kills,
         "slices": slices_text(options.slices),
@@ -245,14 +245,14 @@ def main(arguments: list[str] | None = None) -> int:
         tempfile.TemporaryDirectory(prefix="kittiwake-recovery-") as directory,
         contextlib.redirect_stdout(sys.stderr),  # Ray reports killed processes on stdout
     ):
-        figures = asyncio.run(measure(options, directory))
+        results = asyncio.run(measure(options, directory))
     if options.json:
-        print(json.dumps(figures))
+        print(json.dumps(results))
     else:
-        for key, value in figures.items():
+        for key, value in results.items():
             if key == "faults":
                 for row in value:
                     print("  fault", " ".join(f"{name}={one}" for name, one in row.items()))
             else:
                 print(f"{key:24} {value}")
-    return 1 if failed(figures, options.kills) else 0
+    return 1 if failed(results, options.kills) else 0

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from multiprocessing.connection import Connection
 from typing import Any
 
-from bench.common.load import connected_publishers, leave, no_pauses, trouble
+from bench.common.load import connected_publishers, disable_gc, leave, trouble
 from bench.common.process import run, wait_until
 from cluster import Client
 from cluster.errors import KittiwakeError, RejectedError
@@ -30,15 +30,15 @@ class _Publishers:
         self.clients = clients
         self.latest = latest
         self.acknowledged = array("d")
-        self.underway: set[asyncio.Task[None]] = set()
+        self.in_flight: set[asyncio.Task[None]] = set()
         self.rejected: list[str] = []
 
     def publish(self, number: int, due: float, publication: dict[str, Any]) -> None:
         """Publish in a new task. Tasks start in creation order, so publications stay in order."""
         self.acknowledged.append(NEVER)
         task = asyncio.create_task(self._publish(number, due, publication))
-        self.underway.add(task)
-        task.add_done_callback(self.underway.discard)
+        self.in_flight.add(task)
+        task.add_done_callback(self.in_flight.discard)
 
     async def _publish(self, number: int, due: float, publication: dict[str, Any]) -> None:
         place = number % len(self.clients)
@@ -66,7 +66,7 @@ async def _publish(
     clients = await connected_publishers(urls, publishers)
     pipe.send(None)
     begin: float = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-    no_pauses()
+    disable_gc()
     load = _Publishers(clients, latest)
     number = 0
     while (due := begin + number / rate) < end.value:
@@ -74,14 +74,14 @@ async def _publish(
         load.publish(number, due, publications[number % len(publications)])
         number += 1
         await asyncio.sleep(0)
-    if load.underway:
-        await asyncio.wait(load.underway, timeout=drain_s)
+    if load.in_flight:
+        await asyncio.wait(load.in_flight, timeout=drain_s)
     pipe.send(load.acknowledged.tobytes())
     wrong = trouble(clients)
     if load.rejected:
         wrong.append(f"{len(load.rejected)} publications rejected, the first: {load.rejected[0]}")
     pipe.send((wrong, sum(client.reconnections for client in clients)))
-    for task in load.underway:
+    for task in load.in_flight:
         task.cancel()
     await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
     await leave(clients, [])

@@ -30,10 +30,10 @@ from bench.common.oracle import (
     Expected,
     Verdict,
     arrived,
-    judge,
+    check_deliveries,
+    count_unknown,
     misordered,
     missing_of,
-    strangers,
     times_of,
 )
 from bench.recovery.faults import Fault
@@ -79,8 +79,8 @@ def count(seen: Seen) -> tuple[Counts, list[str]]:
     for client, log in enumerate(seen.logs):
         rows = arrived(log, seen.publishers)
         counts.notifications += len(rows.number)
-        counts.oracle_differences += strangers(rows, total, known_ids)
-        verdict = judge(rows, client, seen.expected, 0, total)
+        counts.oracle_differences += count_unknown(rows, total, known_ids)
+        verdict = check_deliveries(rows, client, seen.expected, 0, total)
         counts.oracle_differences += verdict.differences
         missing = missing_of(times_of(rows.number, 0, total), client, seen.expected, 0)
         lost = missing[was_acknowledged[missing]]
@@ -90,7 +90,7 @@ def count(seen: Seen) -> tuple[Counts, list[str]]:
         counts.doubled_flagged += int(flagged.sum())
         counts.doubled_unflagged += int((~flagged).sum())
         counts.out_of_order += misordered(_rows(rows, first))
-        examples += _told(verdict, rows, client, lost, again[~flagged], seen)
+        examples += _error_examples(verdict, rows, client, lost, again[~flagged], seen)
     return counts, examples[:EXAMPLES]
 
 
@@ -108,16 +108,18 @@ def _rows(rows: Arrived, chosen: Integers) -> Arrived:
     )
 
 
-def _told(verdict: Verdict, rows: Arrived, client: int, lost: Integers, again: Integers, seen: Seen) -> list[str]:
-    told = [example for example in verdict.examples if "expected" in example]
+def _error_examples(
+    verdict: Verdict, rows: Arrived, client: int, lost: Integers, again: Integers, seen: Seen
+) -> list[str]:
+    examples = [example for example in verdict.examples if "expected" in example]
     for number in lost[:EXAMPLES].tolist():
-        told.append(
+        examples.append(
             f"client {client} did not get publication {number}, due {_since(seen, seen.due[number])}, "
             f"acknowledged {_since(seen, seen.acknowledged[number])}"
         )
     for row in again[:EXAMPLES].tolist():
-        told.append(f"client {client} got publication {rows.number[row]} again, {_since(seen, rows.time[row])}")
-    return told
+        examples.append(f"client {client} got publication {rows.number[row]} again, {_since(seen, rows.time[row])}")
+    return examples
 
 
 def _since(seen: Seen, time: float) -> str:
@@ -137,7 +139,7 @@ def acknowledged_s(due: Floats, acknowledged: Floats, publishers: int, at: float
     return worst
 
 
-def figures_of_fault(fault: Fault, seen: Seen) -> dict[str, Any]:
+def results_of_fault(fault: Fault, seen: Seen) -> dict[str, Any]:
     serving = math.inf if fault.serving is None else fault.serving - fault.at
     answered = acknowledged_s(seen.due, seen.acknowledged, seen.publishers, fault.at)
     until = fault.at + (fault.stop_s or 0.0) + WINDOW_S
@@ -191,10 +193,10 @@ def quantiles(values: Sequence[float | None]) -> dict[str, float | None]:
     return {name: finite(ascending[rank]) for name, rank in ranks.items()} | {"max": finite(ascending[-1])}
 
 
-def figures_of(seen: Seen) -> dict[str, Any]:
+def results_of(seen: Seen) -> dict[str, Any]:
     counts, examples = count(seen)
     faults: list[dict[str, Any]] = [
-        figures_of_fault(fault, seen) | {"delivery_gap_s": gap_s}
+        results_of_fault(fault, seen) | {"delivery_gap_s": gap_s}
         for fault, gap_s in zip(seen.faults, delivery_gaps_s(seen), strict=True)
     ]
 
@@ -242,6 +244,6 @@ WRONG = (
 """Result keys that must be zero or empty for the run to pass."""
 
 
-def failed(figures: dict[str, Any], wanted: int) -> bool:
+def failed(results: dict[str, Any], wanted: int) -> bool:
     """Return whether the run had errors or injected fewer than `wanted` faults."""
-    return figures["kills"] < wanted or any(figures[name] for name in WRONG)
+    return results["kills"] < wanted or any(results[name] for name in WRONG)

@@ -30,8 +30,8 @@ from bench import workloads
 from bench.common.measurements import Span, spans
 from bench.scaling import matrix as scaling_matrix
 from bench.scaling import plot as scaling_plot
-from bench.scaling.report import Deliveries, all_figures, deliveries, failed
-from bench.scaling.run import LAYERS, Change, Observed, Slices, drive, make_material
+from bench.scaling.report import Deliveries, all_results, deliveries, failed
+from bench.scaling.run import LAYERS, Change, Observed, Slices, drive, prepare_workload
 from cluster.config import STRATEGIES
 
 
@@ -91,13 +91,13 @@ def main(arguments: list[str] | None = None) -> int:
     if options.matrix:
         return scaling_matrix.run(options, strategies[0])
     change = change_of(options)
-    material = make_material(options)
+    material = prepare_workload(options)
     rows: list[dict[str, Any]] = []
     drawn: list[tuple[str, Deliveries, Observed, list[Span]]] = []
     for strategy in strategies:
         with contextlib.redirect_stdout(sys.stderr):  # Ray reports stopped processes on stdout
             traffic, seen = asyncio.run(drive(options, material, options.start, [change], strategy))
-        rows += all_figures(options, material, traffic, seen, strategy)
+        rows += all_results(options, material, traffic, seen, strategy)
         laid = spans(seen[0].requested, seen[0].done, seen[0].steps)
         drawn.append((strategy, deliveries(traffic), seen[0], laid))
         if options.json:

@@ -14,7 +14,17 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
 
-from bench.common.load import DOUBLES_S, LAST_S, Columns, account, connected_publishers, leave, no_pauses, read, trouble
+from bench.common.load import (
+    DUPLICATE_WAIT_S,
+    LAST_S,
+    Columns,
+    connected_publishers,
+    disable_gc,
+    finish_publishing,
+    leave,
+    read,
+    trouble,
+)
 from bench.common.process import run, wait_until
 from cluster import Client, connect
 from cluster.errors import KittiwakeError
@@ -47,7 +57,7 @@ async def _publisher(
     clients = await connected_publishers(urls, publishers)
     pipe.send(None)
     begin: float = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-    no_pauses()
+    disable_gc()
     handed = array("d")
     distinct = len(publications)
     number = 0
@@ -57,7 +67,7 @@ async def _publisher(
         await clients[number % publishers].publish(publications[number % distinct], ack="none")
         number += 1
         await asyncio.sleep(0)
-    await account(clients, handed.tobytes(), pipe)
+    await finish_publishing(clients, handed.tobytes(), pipe)
 
 
 def publisher(
@@ -123,7 +133,7 @@ async def _churner(
     churn = _Churn(clients)
     pipe.send(None)
     begin: float = await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-    no_pauses()
+    disable_gc()
     tasks: set[asyncio.Task[None]] = set()
     number = 0
     while rate and (due := begin + number / rate) < end.value:
@@ -141,7 +151,7 @@ async def _churner(
             for task in late:
                 task.cancel()
     await asyncio.get_running_loop().run_in_executor(None, pipe.recv)
-    await asyncio.sleep(DOUBLES_S)
+    await asyncio.sleep(DUPLICATE_WAIT_S)
     pipe.send([one.log() for one in columns])
     pipe.send(churn.log())
     pipe.send(churn.trouble + trouble(clients))

@@ -11,8 +11,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from bench.scaling.report import all_figures, failed
-from bench.scaling.run import Change, drive, make_material
+from bench.scaling.report import all_results, failed
+from bench.scaling.run import Change, drive, prepare_workload
 
 START = {"connection_points": 1, "access_points": 1, "matchers": 1, "exit_points": 1}
 
@@ -62,10 +62,10 @@ def run(options: argparse.Namespace, strategy: str) -> int:
     for subscriptions in options.matrix_subscriptions:
         own = copy.copy(options)
         own.subscriptions = subscriptions
-        material = make_material(own)
+        material = prepare_workload(own)
         with contextlib.redirect_stdout(sys.stderr):  # Ray reports stopped processes on stdout
             traffic, seen = asyncio.run(drive(own, material, START, CHANGES, strategy))
-        rows += all_figures(own, material, traffic, seen, strategy)
+        rows += all_results(own, material, traffic, seen, strategy)
         if options.json:
             for row in rows[-len(seen) :]:
                 print(json.dumps(row), flush=True)

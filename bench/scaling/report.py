@@ -21,8 +21,8 @@ from bench.common.measurements import (
     spans,
     within,
 )
-from bench.common.oracle import Verdict, judge, judge_churned, matched_by, strangers
-from bench.scaling.run import Material, Observed, Traffic
+from bench.common.oracle import Verdict, check_churned, check_deliveries, count_unknown, matched_by
+from bench.scaling.run import Observed, PreparedWorkload, Traffic
 
 
 @dataclass
@@ -46,14 +46,16 @@ def deliveries(traffic: Traffic) -> Deliveries:
     return Deliveries(np.concatenate(due), np.concatenate(arrival))
 
 
-def verdict_of(traffic: Traffic, material: Material, window: Window, publishers: int) -> tuple[Verdict, Verdict]:
+def verdict_of(
+    traffic: Traffic, material: PreparedWorkload, window: Window, publishers: int
+) -> tuple[Verdict, Verdict]:
     """Return the delivery errors in the window, for the permanent and for the churned subscriptions."""
     first, last = (int(place) for place in np.searchsorted(traffic.due, window))
     lasting = Verdict()
     for client, rows in enumerate(traffic.logs):
-        lasting.add(judge(rows, client, material.expected, first, last))
+        lasting.add(check_deliveries(rows, client, material.expected, first, last))
     matched = matched_by([*traffic.logs, *traffic.churn_logs], len(traffic.due), publishers)
-    coming = judge_churned(
+    coming = check_churned(
         traffic.churn,
         traffic.churn_logs,
         material.matches,
@@ -65,21 +67,21 @@ def verdict_of(traffic: Traffic, material: Material, window: Window, publishers:
     return lasting, coming
 
 
-def strangers_of(traffic: Traffic, material: Material) -> int:
+def count_all_unknown(traffic: Traffic, material: PreparedWorkload) -> int:
     """Count the notifications that refer to unknown publications or subscriptions."""
     total = len(traffic.due)
     ids = np.unique(material.expected.ids)
-    count = sum(strangers(rows, total, ids) for rows in traffic.logs)
+    count = sum(count_unknown(rows, total, ids) for rows in traffic.logs)
     for client, rows in enumerate(traffic.churn_logs):
         mine = traffic.churn.client == client
         if not np.isinf(traffic.churn.acked[mine]).any():  # an unacknowledged subscription has no known id
-            count += strangers(rows, total, traffic.churn.number[mine])
+            count += count_unknown(rows, total, traffic.churn.number[mine])
     return count
 
 
-def figures_of(
+def results_of(
     options: argparse.Namespace,
-    material: Material,
+    material: PreparedWorkload,
     traffic: Traffic,
     observed: Observed,
     strategy: str,
@@ -163,21 +165,21 @@ def figures_of(
     }
 
 
-def all_figures(
-    options: argparse.Namespace, material: Material, traffic: Traffic, seen: Sequence[Observed], strategy: str
+def all_results(
+    options: argparse.Namespace, material: PreparedWorkload, traffic: Traffic, seen: Sequence[Observed], strategy: str
 ) -> list[dict[str, Any]]:
     """Return the results of each change. Every publication is checked as part of exactly one change."""
     cuts = [-np.inf, *(observed.end for observed in seen[:-1]), np.inf]
     rows = [
-        figures_of(options, material, traffic, observed, strategy, window)
+        results_of(options, material, traffic, observed, strategy, window)
         for observed, window in zip(seen, itertools.pairwise(cuts), strict=True)
     ]
-    if count := strangers_of(traffic, material):
+    if count := count_all_unknown(traffic, material):
         rows[-1]["oracle_differences"] += count
         rows[-1]["examples"].append(f"{count} notifications name publications or subscriptions that never were")
     return rows
 
 
-def failed(figures: dict[str, Any]) -> bool:
-    wrong = any(figures[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
-    return wrong or bool(figures["unanswered"]) or figures["state"] != "done"
+def failed(results: dict[str, Any]) -> bool:
+    wrong = any(results[name] for name in ("lost", "doubled", "out_of_order", "oracle_differences", "trouble"))
+    return wrong or bool(results["unanswered"]) or results["state"] != "done"

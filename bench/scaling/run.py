@@ -63,7 +63,7 @@ class Observed:
 
 
 @dataclass
-class Material:
+class PreparedWorkload:
     """A workload and its expected matches. `matches` lists the matching publications of each churn filter."""
 
     publications: list[dict[str, Any]]
@@ -86,7 +86,7 @@ class Traffic:
     subscribe_s: float
 
 
-def make_material(options: argparse.Namespace) -> Material:
+def prepare_workload(options: argparse.Namespace) -> PreparedWorkload:
     count = options.subscriptions
     source = workloads.source(options.workload, count + CHURN_FILTERS, DISTINCT, options.seed)
     conditions = list(source.conditions)
@@ -97,13 +97,13 @@ def make_material(options: argparse.Namespace) -> Material:
     churn = expect(publications, forms[count:], 1)
     publication = np.repeat(np.arange(len(publications)), churn.counts[:, 0])
     matches = [publication[churn.ids == filter] for filter in range(CHURN_FILTERS)]
-    return Material(publications, texts[:count], texts[count:], expected, matches)
+    return PreparedWorkload(publications, texts[:count], texts[count:], expected, matches)
 
 
 class Generators:
     """Controls the subscriber, publisher and churner processes."""
 
-    def __init__(self, options: argparse.Namespace, material: Material, urls: list[str]) -> None:
+    def __init__(self, options: argparse.Namespace, material: PreparedWorkload, urls: list[str]) -> None:
         self._workers = Workers()
         self.end = self._workers.context.Value("d", float("inf"), lock=False)
         self._options = options
@@ -169,7 +169,7 @@ class Generators:
         )
 
 
-async def carry_out(broker: Any, observed: Observed, strategy: str, timeout_s: float) -> None:
+async def execute(broker: Any, observed: Observed, strategy: str, timeout_s: float) -> None:
     """Request the change and poll the coordinator until it finishes or times out."""
     admin = broker.admin
     change = observed.change
@@ -186,7 +186,7 @@ async def carry_out(broker: Any, observed: Observed, strategy: str, timeout_s: f
         assert operation["number"] == number, "somebody else scales this cluster"
         observed.operation = operation
         observed.steps += [(now, step) for step in steps_over(operation)[len(observed.steps) :]]
-        _note_parked(observed, status)
+        _record_parked(observed, status)
         if operation["state"] != "running" or now - observed.requested > timeout_s:
             observed.done = now
             return
@@ -212,7 +212,7 @@ async def wait_before(broker: Any, generators: Generators, observed: Observed, s
     observed.cores_before["machine"] = round((busy_s() - busy) / passed, 2)
 
 
-def _note_parked(observed: Observed, status: dict[str, Any]) -> None:
+def _record_parked(observed: Observed, status: dict[str, Any]) -> None:
     for row in status["members"]:
         for name, value in (row.get("counters") or {}).items():
             if name.startswith("parked_"):
@@ -220,7 +220,7 @@ def _note_parked(observed: Observed, status: dict[str, Any]) -> None:
 
 
 async def drive(
-    options: argparse.Namespace, material: Material, start: Slices, changes: Sequence[Change], strategy: str
+    options: argparse.Namespace, material: PreparedWorkload, start: Slices, changes: Sequence[Change], strategy: str
 ) -> tuple[Traffic, list[Observed]]:
     """Start a cluster and apply the changes in sequence under a continuous load."""
     from actors.launch import launch
@@ -249,10 +249,10 @@ async def drive(
                         observed = Observed(change, begin=time.monotonic())
                         seen.append(observed)
                         await wait_before(broker, generators, observed, options.seconds_before)
-                        await carry_out(broker, observed, strategy, options.timeout)
+                        await execute(broker, observed, strategy, options.timeout)
                         await asyncio.sleep(max(options.seconds_after, HEARTBEAT_S))
                         observed.end = time.monotonic()
-                        _note_parked(observed, await broker.admin.status())
+                        _record_parked(observed, await broker.admin.status())
                         if observed.operation["state"] != "done":
                             break
                     traffic = await generators.finish(begin, subscribe_s)

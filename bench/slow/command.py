@@ -62,9 +62,9 @@ class Part:
     cpu_s: dict[str, float]
 
 
-def books(part: Part, publishers: int) -> tuple[int, int, int]:
+def count_slow_deliveries(part: Part, publishers: int) -> tuple[int, int, int]:
     """Return the slow subscribers' counts of unaccounted, duplicated and dropped notifications."""
-    untold = doubled = dropped = 0
+    unaccounted = duplicates = dropped = 0
     total = len(part.due)
     for got, drops, _ in part.slow:
         distinct = 0
@@ -72,13 +72,13 @@ def books(part: Part, publishers: int) -> tuple[int, int, int]:
             sequences = np.frombuffer(got.get(publisher_name(place), b""), np.uint64)
             unique = len(np.unique(sequences))
             distinct += unique
-            doubled += len(sequences) - unique
+            duplicates += len(sequences) - unique
         dropped += sum(drops.values())
-        untold += abs(total - distinct - sum(drops.values()))
-    return untold, doubled, dropped
+        unaccounted += abs(total - distinct - sum(drops.values()))
+    return unaccounted, duplicates, dropped
 
 
-def judge(part: Part, publishers: int, expected: Expected) -> Counts:
+def count_errors(part: Part, publishers: int, expected: Expected) -> Counts:
     """Count the delivery errors of the normal subscribers."""
     seen = Seen(part.due, part.acknowledged, publishers, part.logs, expected, [], part.trouble)
     return count(seen)[0]
@@ -154,15 +154,15 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
                 label = f"{name}-{turn}"
                 own.append(await _part(options, others, broker, label, paces[name], publications, filters, expected))
         status = await broker.status()
-    return figures(options, others.clients, parts, expected) | {"lost_roles": status["lost"]}
+    return summarise(options, others.clients, parts, expected) | {"lost_roles": status["lost"]}
 
 
-def figures(
+def summarise(
     options: argparse.Namespace, others: int, parts: dict[str, list[Part]], expected: Expected
 ) -> dict[str, Any]:
     everything = [*parts[WITHOUT], *parts[WITH]]
-    counts = [judge(part, options.publishers, expected) for part in everything]
-    told = [books(part, options.publishers) for part in everything]
+    counts = [count_errors(part, options.publishers, expected) for part in everything]
+    slow_counts = [count_slow_deliveries(part, options.publishers) for part in everything]
     warm_up_s = max(WARM_UP_S, full_s(options))
     delays = {name: [delays_s(part, options.publishers, warm_up_s) for part in own] for name, own in parts.items()}
     p99s = {name: p99s_ms(own) for name, own in delays.items()}
@@ -194,10 +194,11 @@ def figures(
         "acknowledged": sum(int(np.isfinite(part.acknowledged).sum()) for part in everything),
         "unacknowledged": sum(int((~np.isfinite(part.acknowledged)).sum()) for part in everything),
         "lost": sum(one.lost for one in counts),
-        "doubled": sum(one.doubled_flagged + one.doubled_unflagged for one in counts) + sum(one[1] for one in told),
+        "doubled": sum(one.doubled_flagged + one.doubled_unflagged for one in counts)
+        + sum(one[1] for one in slow_counts),
         "out_of_order": sum(one.out_of_order for one in counts),
         "oracle_differences": sum(one.oracle_differences for one in counts),
-        "untold": sum(one[0] for one in told),
+        "untold": sum(one[0] for one in slow_counts),
         "dropped": reasons,
         "slow_reconnections": sum(one[2] for part in parts[WITH] for one in part.slow),
         "rss_mb": {name: own[-1].rss_mb for name, own in parts.items()},
@@ -294,6 +295,6 @@ def main(arguments: list[str] | None = None) -> int:
             f"{full_s(options):g} s: more --seconds, or fewer --rounds, or a smaller --window or --queue"
         )
     with tempfile.TemporaryDirectory(prefix="kittiwake-slow-") as directory, contextlib.redirect_stdout(sys.stderr):
-        figures = asyncio.run(measure(options, directory))
-    show(figures, as_json=options.json)
-    return 1 if any(figures[name] for name in WRONG) else 0
+        results = asyncio.run(measure(options, directory))
+    show(results, as_json=options.json)
+    return 1 if any(results[name] for name in WRONG) else 0

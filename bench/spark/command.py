@@ -88,7 +88,7 @@ class Count:
 
 
 @dataclass
-class Figures:
+class SparkResults:
     values: dict[str, object] = field(default_factory=dict)
     count: Count = field(default_factory=Count)
 
@@ -129,7 +129,7 @@ def timed(work: Callable[[], object]) -> float:
     return time.perf_counter() - begin
 
 
-def into_nothing(frame: DataFrame) -> None:
+def evaluate(frame: DataFrame) -> None:
     """Evaluate the whole frame and discard the result."""
     frame.write.format("noop").mode("overwrite").save()
 
@@ -159,14 +159,14 @@ def shapes(spark: SparkSession, folder: str) -> dict[str, dict[str, Callable[[],
     }
 
 
-def batch(spark: SparkSession, folder: Path, rows: int, repeats: int, figures: Figures) -> None:
+def batch(spark: SparkSession, folder: Path, rows: int, repeats: int, results: SparkResults) -> None:
     """Time each batch query with both readers."""
     found: dict[str, dict[str, Any]] = {}
     for shape, readers in shapes(spark, str(folder)).items():
         times: dict[str, list[float]] = {"ours": [], "parquet": []}
         for turn in range(repeats + 1):
             for name, made in readers.items():
-                took = timed(lambda made=made: into_nothing(made()))  # type: ignore[misc]
+                took = timed(lambda made=made: evaluate(made()))  # type: ignore[misc]
                 if turn:
                     times[name].append(took)
         median = {name: statistics.median(each) for name, each in times.items()}
@@ -176,18 +176,18 @@ def batch(spark: SparkSession, folder: Path, rows: int, repeats: int, figures: F
             "ratio": round(median["ours"] / median["parquet"], 2),
         }
     for name in times:
-        figures.values[f"{name}_rows_per_second"] = found["all"][f"{name}_rows_per_second"]
-    figures.values["read_ratio"] = found["all"]["ratio"]
-    figures.values["named_read_ratio"] = max(found[shape]["ratio"] for shape in ("named", "sums"))
-    figures.values["shapes"] = found
+        results.values[f"{name}_rows_per_second"] = found["all"][f"{name}_rows_per_second"]
+    results.values["read_ratio"] = found["all"]["ratio"]
+    results.values["named_read_ratio"] = max(found[shape]["ratio"] for shape in ("named", "sums"))
+    results.values["shapes"] = found
     written = {slot: one.next for slot, one in open_log(folder).slots().items()}
     slots = read(spark, str(folder), columns=["slot", "offset"]).groupBy("slot")
     counted = slots.agg(sql.count("*"), sql.count_distinct("offset")).collect()
-    figures.count.compare(written, {row[0]: (row[1], row[2]) for row in counted})
-    figures.count.rows += rows
+    results.count.compare(written, {row[0]: (row[1], row[2]) for row in counted})
+    results.count.rows += rows
 
 
-def through(spark: SparkSession, folder: Path, work: Path, rows: int, figures: Figures) -> None:
+def through(spark: SparkSession, folder: Path, work: Path, rows: int, results: SparkResults) -> None:
     """Measure the throughput of a streaming query over the whole log."""
     limit = max(1, math.ceil(rows / MICRO_BATCHES))
     frame = spark.readStream.format("kittiwake").option("maxOffsetsPerTrigger", limit).load(str(folder))
@@ -195,9 +195,9 @@ def through(spark: SparkSession, folder: Path, work: Path, rows: int, figures: F
     sink = work / "through"
     started = writer.option("checkpointLocation", str(work / "through-checkpoint")).trigger(availableNow=True)
     took = timed(lambda: settled(lambda: started.start(str(sink)), StreamingQuery.awaitTermination))
-    figures.values["streaming_rows_per_second"] = round(rows / took)
+    results.values["streaming_rows_per_second"] = round(rows / took)
     written = {slot: one.next for slot, one in open_log(folder).slots().items()}
-    figures.count.compare(written, counted_rows(sink)[0])
+    results.count.compare(written, counted_rows(sink)[0])
 
 
 def settled(begin: Callable[[], StreamingQuery], wait: Callable[[StreamingQuery], object]) -> None:
@@ -234,7 +234,7 @@ def counted_rows(sink: Path, columns: tuple[str, ...] = ("slot", "offset")) -> t
     return pa.concat_tables(tables), np.concatenate(times)
 
 
-def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Namespace, figures: Figures) -> None:
+def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Namespace, results: SparkResults) -> None:
     """Measure the latency of a streaming query that follows a live writer."""
     folder, sink = work / f"live-{trigger_s:g}", work / f"live-sink-{trigger_s:g}"
     load = start_load(folder, options.stream_rate, options.stream_s, options.segment_age_s)
@@ -250,20 +250,20 @@ def live(spark: SparkSession, work: Path, trigger_s: float, options: argparse.Na
         load.kill()
         load.wait()
     found, times = counted_rows(sink, ("slot", "offset", "time_released"))
-    figures.count.compare({0: written["rows"]}, found)
-    figures.count.rows += written["rows"]
+    results.count.compare({0: written["rows"]}, found)
+    results.count.rows += written["rows"]
     # Spark writes timestamps in nanoseconds.
     released = found.column("time_released").cast(pa.timestamp("us", tz="UTC")).cast(pa.int64()).to_numpy() / 1e6
     late = (times - released)[released >= written["first_us"] / 1e6 + options.warm_up_s]
     name = "streaming_delay_s" if trigger_s == 1 else f"streaming_delay_{trigger_s:g}s_trigger_s"
-    figures.values[name] = {
+    results.values[name] = {
         "p50": round(float(np.percentile(late, 50)), 2) if len(late) else None,
         "p95": round(float(np.percentile(late, 95)), 2) if len(late) else None,
         "max": round(float(late.max()), 2) if len(late) else None,
         "rows": len(late),
         "segments": {"sealed": written["segments"], "left": len(open_log(folder).segments())},
     }
-    figures.values["segment_age_s"] = options.segment_age_s
+    results.values["segment_age_s"] = options.segment_age_s
 
 
 def start_load(folder: Path, rate: float, seconds: float, segment_age_s: float) -> subprocess.Popen[str]:
@@ -286,7 +286,7 @@ def wait_for_log(folder: Path, load: subprocess.Popen[str]) -> None:
         time.sleep(0.05)
 
 
-def writing(options: argparse.Namespace, figures: Figures) -> None:
+def writing(options: argparse.Namespace, results: SparkResults) -> None:
     """Run the exit point benchmark in a subprocess, to keep Ray and Spark apart."""
     arguments: dict[str, object] = {
         "--rate": options.write_rate,
@@ -308,35 +308,35 @@ def writing(options: argparse.Namespace, figures: Figures) -> None:
         raise RuntimeError(f"bench.spark.exit_point ended with status {done.returncode}")
     found = json.loads(done.stdout.splitlines()[-1])
     count = Count(found.pop("rows"), found.pop("lost"), found.pop("doubled"))
-    figures.count.rows += count.rows
-    figures.count.lost += count.lost
-    figures.count.doubled += count.doubled
-    figures.values.update(found)
+    results.count.rows += count.rows
+    results.count.lost += count.lost
+    results.count.doubled += count.doubled
+    results.values.update(found)
 
 
 def measure(spark: SparkSession, options: argparse.Namespace) -> dict[str, Any]:
-    figures = Figures()
+    results = SparkResults()
     with tempfile.TemporaryDirectory(dir=options.folder, prefix="kittiwake-bench-") as folder:
         work = Path(folder)
         if options.rows:
-            figures.values["bytes_per_row"] = round(fill(work / "log", options.rows, options.slots), 1)
-            batch(spark, work / "log", options.rows, options.repeats, figures)
-            through(spark, work / "log", work, options.rows, figures)
+            results.values["bytes_per_row"] = round(fill(work / "log", options.rows, options.slots), 1)
+            batch(spark, work / "log", options.rows, options.repeats, results)
+            through(spark, work / "log", work, options.rows, results)
         if options.stream_s:
             for trigger_s in options.trigger_s:
-                live(spark, work, trigger_s, options, figures)
+                live(spark, work, trigger_s, options, results)
         if options.write_s:
-            writing(options, figures)
-    values: dict[str, Any] = dict(figures.values)
-    count = figures.count
+            writing(options, results)
+    values: dict[str, Any] = dict(results.values)
+    count = results.count
     values |= {"rows": count.rows, "lost": count.lost, "doubled": count.doubled}
-    judged = dict(values)
+    compared = dict(values)
     if "streaming_delay_s" in values:
-        judged["streaming_delay_p95_s"] = values["streaming_delay_s"]["p95"]
+        compared["streaming_delay_p95_s"] = values["streaming_delay_s"]["p95"]
     if "stored_ack_ms" in values:
-        judged["stored_ack_p99_ms"] = values["stored_ack_ms"]["p99"]
+        compared["stored_ack_p99_ms"] = values["stored_ack_ms"]["p99"]
     values["bars"] = {
-        name: judged[name] is not None and judged[name] <= bar for name, bar in BARS.items() if name in judged
+        name: compared[name] is not None and compared[name] <= bar for name, bar in BARS.items() if name in compared
     }
     return values
 

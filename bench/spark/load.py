@@ -61,21 +61,21 @@ class Load:
         self._folder = folder
         self._appended_s: dict[int, float] = {}
         self._delays_s: list[float] = []
-        self._told = threading.Lock()
+        self._lock = threading.Lock()
         self._stored = 0
         self._segments = 0
         self._failure: BaseException | None = None
         config = Config(
             data_directory=str(folder), output=OutputSettings(path=str(folder), segment_age_s=segment_age_s)
         )
-        self._writer = OutputWriter(config, slot, Claim("bench", 1), emit=self._tell, failed=self._failed)
+        self._writer = OutputWriter(config, slot, Claim("bench", 1), emit=self._on_event, failed=self._failed)
         self._rows = 0
         self._number = 0
 
-    def _tell(self, event: Event) -> None:
+    def _on_event(self, event: Event) -> None:
         if isinstance(event, Stored):
             now = time.monotonic()
-            with self._told:
+            with self._lock:
                 for number in range(self._stored + 1, event.upto + 1):
                     self._delays_s.append(now - self._appended_s.pop(number))
                 self._stored = event.upto
@@ -100,7 +100,7 @@ class Load:
             now_us = time.time_ns() // 1000
             run = MatchedRun("laro", 7, self._rows + 1, size, 0, now_us, now_us - 1000)
             self._number += 1
-            with self._told:
+            with self._lock:
                 self._appended_s[self._number] = time.monotonic()
             asked = AppendOutput(self._number, Matched(1, size, [run], [hits[self._number % POOL]]), True)
             before = time.thread_time()

@@ -62,7 +62,7 @@ class _Supervisor:
         pass
 
 
-async def _next_order(pipe: Connection) -> Any:
+async def _next_command(pipe: Connection) -> Any:
     """Return the next message from the load generator. Raises EOFError if the generator has exited."""
     readable = asyncio.Event()
     asyncio.get_running_loop().add_reader(pipe.fileno(), readable.set)
@@ -80,7 +80,7 @@ async def _coordinate(config: Config, secret: bytes, pipe: Connection) -> None:
             return
         await asyncio.sleep(0.02)
     pipe.send(None)
-    await _next_order(pipe)
+    await _next_command(pipe)
 
 
 async def _serve(
@@ -89,7 +89,7 @@ async def _serve(
     _, role, clients = await start_role(peer, incarnation, config, secret, host=HOST, coordinator=address, failed=leave)
     pipe.send(clients)
     while True:
-        fill(role, load.forms, await _next_order(pipe))
+        fill(role, load.forms, await _next_command(pipe))
         pipe.send(None)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-ANSWER_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class PrometheusError(Exception):
@@ -56,7 +56,7 @@ class Prometheus:
 
     def __init__(self, url: str) -> None:
         if urllib.parse.urlsplit(url).scheme not in ("http", "https"):
-            raise PrometheusError(f"{url!r} is no http or https address")
+            raise PrometheusError(f"{url!r} is not an http or https URL")
         self._url = url.rstrip("/")
 
     def range(self, expr: str, start_s: float, end_s: float, step_s: float) -> list[Series]:
@@ -81,29 +81,29 @@ class Prometheus:
         """Return the names of the Kittiwake clusters that Prometheus has metrics for."""
         return sorted(one.labels.get("cluster", "") for one in self.now("max by (cluster) (kittiwake_slices)"))
 
-    def get(self, what: str) -> dict[str, object]:
+    def get(self, endpoint: str) -> dict[str, object]:
         """Return the data of an API endpoint such as `rules` or `targets`."""
-        data: dict[str, object] = self._get(what, {})
+        data: dict[str, object] = self._get(endpoint, {})
         return data
 
-    def _get(self, what: str, arguments: Mapping[str, str]) -> Any:
+    def _get(self, endpoint: str, arguments: Mapping[str, str]) -> Any:
         request = urllib.request.Request(
-            f"{self._url}/api/v1/{what}?{urllib.parse.urlencode(arguments)}", headers={"Accept": "application/json"}
+            f"{self._url}/api/v1/{endpoint}?{urllib.parse.urlencode(arguments)}", headers={"Accept": "application/json"}
         )
-        asked = f"{what} {arguments['query']!r}" if "query" in arguments else what
+        description = f"{endpoint} {arguments['query']!r}" if "query" in arguments else endpoint
         try:
-            with urllib.request.urlopen(request, timeout=ANSWER_S) as answer:
+            with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
                 return json.load(answer)["data"]
         except urllib.error.HTTPError as error:
             with error:
-                said = error.read().decode("utf-8", "replace")
+                reason = error.read().decode("utf-8", "replace")
             try:
-                said = json.loads(said)["error"]
+                reason = json.loads(reason)["error"]
             except (ValueError, KeyError, TypeError):
-                said = said[:200]
-            raise PrometheusError(f"{self._url} refuses {asked}: {said}") from error
+                reason = reason[:200]
+            raise PrometheusError(f"{self._url} rejected {description}: {reason}") from error
         except (OSError, ValueError, KeyError) as error:
-            raise PrometheusError(f"{self._url} does not answer {asked}: {error}") from error
+            raise PrometheusError(f"{self._url} did not answer {description}: {error}") from error
 
 
 def _series(labels: Mapping[str, str], points: list[tuple[float, str]]) -> Series:

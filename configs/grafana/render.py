@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 from configs.grafana.drawing import Answer, draw
+from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 
 FOLDER = Path(__file__).with_name("dashboards")
 POINTS = 240

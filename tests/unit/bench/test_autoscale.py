@@ -17,7 +17,7 @@ from bench.autoscale import pattern as autoscale_pattern
 from bench.autoscale import plot as autoscale_plot
 from bench.autoscale import report as autoscale_report
 from bench.autoscale import run as autoscale_run
-from bench.autoscale.run import Material, PolicyRun
+from bench.autoscale.run import PolicyRun, PreparedWorkload
 from bench.common.oracle import Arrived, Expected
 from bench.common.slow_core import SlowCore, slow_down
 from cluster.config import Layers, load_config
@@ -98,7 +98,7 @@ def test_cupus_is_seven_rates() -> None:
 @pytest.mark.parametrize("times", [1, 10, 100])
 def test_every_policy_can_be_quickened(name: str, times: float) -> None:
     before = load_policy(autoscale.CONFIGS / name)
-    after = autoscale_run.quickened(before, times)
+    after = autoscale_run.accelerated(before, times)
     one, other = before.layers.of("matcher"), after.layers.of("matcher")
     assert one is not None
     assert other is not None
@@ -144,11 +144,11 @@ OPTIONS = argparse.Namespace(
     clients=1,
     publishers=1,
 )
-MATERIAL = Material([{"a": 1}], ["a > 0"], Expected(1, np.array([0, 1]), np.array([0])))
+MATERIAL = PreparedWorkload([{"a": 1}], ["a > 0"], Expected(1, np.array([0, 1]), np.array([0])))
 
 
 def test_the_figures_of_a_run() -> None:
-    found = autoscale_report.figures_of(OPTIONS, MATERIAL, a_run())
+    found = autoscale_report.results_of(OPTIONS, MATERIAL, a_run())
     assert (found["lost"], found["doubled"], found["out_of_order"], found["oracle_differences"]) == (0, 0, 0, 0)
     assert (found["transitions"], found["not_done"], found["oscillations"]) == (2, 1, 1)
     assert found["seconds_missed"] == 1
@@ -163,14 +163,14 @@ def test_the_figures_of_a_run() -> None:
 
 def test_what_is_lost_fails_it() -> None:
     run = a_run(due=100 + np.arange(11.0), handed=100 + np.arange(11.0))
-    found = autoscale_report.figures_of(OPTIONS, MATERIAL, run)
+    found = autoscale_report.results_of(OPTIONS, MATERIAL, run)
     assert found["lost"] == 1
     assert autoscale_report.failed(found)
 
 
 def test_the_table_and_the_plot(tmp_path: Path) -> None:
     run = a_run()
-    found = autoscale_report.figures_of(OPTIONS, MATERIAL, run)
+    found = autoscale_report.results_of(OPTIONS, MATERIAL, run)
     head, line = autoscale_report.lines([found])
     assert head.split()[0] == "POLICY"
     assert line.split()[0] == "balanced"
@@ -277,5 +277,5 @@ def test_the_first_reaction_is_the_first_growth_and_what_asked_for_it_is_told() 
     assert autoscale_report.changes(a_run(explained={"decisions": entries})) == [
         {"operation": 7, "rate": 9.0, "layers": {"matcher": {"from": 1, "to": 2, "triggers": ["queue"]}}}
     ]
-    found = autoscale_report.figures_of(OPTIONS, MATERIAL, a_run())
+    found = autoscale_report.results_of(OPTIONS, MATERIAL, a_run())
     assert found["late_share_after_first_reaction"] == 0

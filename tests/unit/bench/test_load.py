@@ -79,11 +79,13 @@ def got(*sequences: int) -> bytes:
 def test_what_a_slow_one_neither_got_nor_was_told_about_is_counted() -> None:
     everything = {"publisher-0": got(1, 2), "publisher-1": got(1, 2)}
     some = {"publisher-0": got(1), "publisher-1": got(2)}
-    assert slow.books(part([(everything, {}, 0)]), 2) == (0, 0, 0)
-    assert slow.books(part([(some, {"drop_oldest": 2}, 0)]), 2) == (0, 0, 2)
-    assert slow.books(part([(some, {"drop_oldest": 1}, 0), (everything, {}, 0)]), 2) == (1, 0, 1)
-    assert slow.books(part([({**everything, "publisher-0": got(1, 2, 2)}, {}, 0)]), 2) == (0, 1, 0)
-    assert slow.books(part([(everything, {"drop_oldest": 1}, 0)]), 2) == (1, 0, 1), "told of one that came"
+    assert slow.count_slow_deliveries(part([(everything, {}, 0)]), 2) == (0, 0, 0)
+    assert slow.count_slow_deliveries(part([(some, {"drop_oldest": 2}, 0)]), 2) == (0, 0, 2)
+    assert slow.count_slow_deliveries(part([(some, {"drop_oldest": 1}, 0), (everything, {}, 0)]), 2) == (1, 0, 1)
+    assert slow.count_slow_deliveries(part([({**everything, "publisher-0": got(1, 2, 2)}, {}, 0)]), 2) == (0, 1, 0)
+    assert slow.count_slow_deliveries(part([(everything, {"drop_oldest": 1}, 0)]), 2) == (1, 0, 1), (
+        "told of one that came"
+    )
 
 
 def log(*arrivals: float) -> Log:
@@ -118,7 +120,7 @@ def test_rounds_are_compared_by_their_medians_and_counted_together() -> None:
         for late, told in ((0.03, 2), (0.9, 2), (0.01, 1))
     ]
     expected = expect([{"a": 1}], [workloads.form([("a", "==", 1, None)])], 1)
-    found = slow.figures(options(), 1, {"without": without, "with": slowed}, expected)
+    found = slow.summarise(options(), 1, {"without": without, "with": slowed}, expected)
     assert found["p99_without_ms"] == pytest.approx([500, 10, 20])
     assert found["p99_with_ms"] == pytest.approx([30, 900, 10])
     assert found["p99_ratio"] == 1.5

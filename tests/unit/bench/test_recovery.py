@@ -20,9 +20,9 @@ from bench.common.load import Log
 from bench.common.oracle import Expected
 from bench.common.process import is_actor, is_stopped, started_at
 from bench.recovery import command as recovery
-from bench.recovery import report as recovery_figures
+from bench.recovery import report as recovery_report
 from bench.recovery.faults import Fault, Injector, NoVictim, victims
-from bench.recovery.report import Seen, acknowledged_s, count, failed, figures_of, quantiles
+from bench.recovery.report import Seen, acknowledged_s, count, failed, quantiles, results_of
 from cluster.errors import KittiwakeError
 
 PUBLISHERS = 2
@@ -54,7 +54,7 @@ def seen(logs: list[Log], total: int, unacknowledged: tuple[int, ...] = (), faul
 
 def test_what_came_as_it_should_is_not_counted() -> None:
     counts, examples = count(seen([log([0, 1, 3, 4]), log([2, 5])], 6))
-    assert vars(counts) == vars(recovery_figures.Counts(notifications=6))
+    assert vars(counts) == vars(recovery_report.Counts(notifications=6))
     assert examples == []
 
 
@@ -112,7 +112,7 @@ def test_quantiles_know_what_never_was() -> None:
 def test_a_run_that_was_not_recovered_from_fails_and_says_so() -> None:
     good = Fault("matcher", 1, 10, 4, at=1.2, happened=True, serving=1.7, acknowledged=2.6, after=5)
     logs = [log([0, 1, 3, 4]), log([2, 5])]
-    figures = figures_of(seen(logs, 6, faults=[good]))
+    figures = results_of(seen(logs, 6, faults=[good]))
     assert figures["takeover_s"] == {"p50": 2.3, "p95": 2.3, "max": 2.3}  # publication 3 of publisher 1, at 3.5
     assert figures["serving_s"]["max"] == 0.5
     assert figures["acks_during_fault_min"] == 5  # from 1.2 to 6.2
@@ -120,12 +120,12 @@ def test_a_run_that_was_not_recovered_from_fails_and_says_so() -> None:
     assert not failed(figures, 1)
     assert failed(figures, 2), "fewer than wanted"
     stays = Fault("matcher", 1, 10, 4, at=1.2, happened=True)
-    figures = figures_of(seen(logs, 6, faults=[good, stays]))
+    figures = results_of(seen(logs, 6, faults=[good, stays]))
     assert figures["takeover_s"]["max"] is None
     assert (figures["not_taken_over"], figures["not_happened"]) == (1, 0)
     assert failed(figures, 2)
     nothing = Fault("matcher", 1, 10, 4, at=1.2, serving=1.3, acknowledged=1.3, after=4)
-    assert failed(figures_of(seen(logs, 6, faults=[nothing])), 1), "the fault did not happen"
+    assert failed(results_of(seen(logs, 6, faults=[nothing])), 1), "the fault did not happen"
 
 
 @pytest.mark.parametrize(
@@ -138,8 +138,8 @@ def test_a_run_that_was_not_recovered_from_fails_and_says_so() -> None:
     ],
 )
 def test_whatever_is_wrong_with_the_deliveries_fails_the_run(logs: list[Log]) -> None:
-    assert failed(figures_of(seen(logs, 6)), 0)
-    assert not failed(figures_of(seen([log([0, 1, 3, 4, 4], redelivered=[4]), log([2, 5])], 6)), 0)
+    assert failed(results_of(seen(logs, 6)), 0)
+    assert not failed(results_of(seen([log([0, 1, 3, 4, 4], redelivered=[4]), log([2, 5])], 6)), 0)
 
 
 # Whom it hits ----------------------------------------------------------------------------------------------------

@@ -207,7 +207,7 @@ def right(client: int) -> list[tuple[int, float, tuple[int, ...]]]:
 
 
 def verdict(rows: list[tuple[int, float, tuple[int, ...]]], client: int = 0) -> Verdict:
-    return scaling_oracle.judge(rows_of(rows), client, world(), 0, TOTAL)
+    return scaling_oracle.check_deliveries(rows_of(rows), client, world(), 0, TOTAL)
 
 
 @pytest.mark.parametrize("client", range(CLIENTS))
@@ -259,16 +259,18 @@ def test_random_mistakes_are_counted_exactly() -> None:
 def test_windows_of_publications_share_out_the_verdict() -> None:
     rows = right(0)
     del rows[-1]
-    parts = [scaling_oracle.judge(rows_of(rows), 0, world(), *window) for window in ((0, 9), (9, 15), (15, TOTAL))]
+    parts = [
+        scaling_oracle.check_deliveries(rows_of(rows), 0, world(), *window) for window in ((0, 9), (9, 15), (15, TOTAL))
+    ]
     assert [part.lost for part in parts] == [0, 0, 1]
     assert all(part.differences == 0 for part in parts)
 
 
 def test_strangers_are_publications_or_subscriptions_that_never_were() -> None:
     rows = rows_of([(0, 0.0, (1, 2)), (5, 0.0, (1, 9)), (TOTAL, 0.0, (1,))])
-    assert scaling_oracle.strangers(rows, TOTAL, np.array([1, 2])) == 2
+    assert scaling_oracle.count_unknown(rows, TOTAL, np.array([1, 2])) == 2
     unknown = Log(array("H", [0xFFFF]).tobytes(), array("Q", [1]).tobytes(), bytes(8), array("I", [0]).tobytes(), b"")
-    assert scaling_oracle.strangers(scaling_oracle.arrived(unknown, PUBLISHERS), TOTAL, np.array([1])) == 1
+    assert scaling_oracle.count_unknown(scaling_oracle.arrived(unknown, PUBLISHERS), TOTAL, np.array([1])) == 1
 
 
 # The oracle: subscriptions that come and go ----------------------------------------------------------------------
@@ -296,7 +298,7 @@ def judged(
     """Publication n is handed over at n and matched at n + 0.5; filter 0 matches all but each fifth one."""
     handed = np.arange(TOTAL, dtype=np.float64)
     matches = [np.array([0, 1, 2, 3])]
-    return scaling_oracle.judge_churned(churn, [rows_of(rows)], matches, DISTINCT, handed, handed + 0.5, window)
+    return scaling_oracle.check_churned(churn, [rows_of(rows)], matches, DISTINCT, handed, handed + 0.5, window)
 
 
 def got(numbers: list[int], id: int = 7) -> list[tuple[int, float, tuple[int, ...]]]:
@@ -332,7 +334,7 @@ def test_what_is_not_known_to_have_been_matched_in_time_is_left_open() -> None:
     handed = np.arange(TOTAL, dtype=np.float64)
     matched = handed + 0.5
     matched[11] = INFINITE
-    found = scaling_oracle.judge_churned(
+    found = scaling_oracle.check_churned(
         churn, [rows_of(got([6, 7, 8, 10]))], [np.arange(4)], DISTINCT, handed, matched
     )
     assert found == Verdict(required=4)
@@ -365,7 +367,7 @@ def parsed() -> argparse.Namespace:
 
 @pytest.fixture(scope="module")
 def figures() -> dict[str, Any]:
-    from bench.scaling.run import Material
+    from bench.scaling.run import PreparedWorkload
 
     due = np.arange(TOTAL, dtype=np.float64)
     traffic = Traffic(
@@ -377,11 +379,11 @@ def figures() -> dict[str, Any]:
         trouble=[],
         subscribe_s=0.5,
     )
-    material = Material([{}] * DISTINCT, [], [], world(), [np.array([0, 1, 2, 3])])
+    material = PreparedWorkload([{}] * DISTINCT, [], [], world(), [np.array([0, 1, 2, 3])])
     operation = {"state": "done", "reason": None, "duration_ms": 9000}
     operation |= {"groups_moved": 3, "groups_minimum": 3, "entries": 4, "bytes": 5000}
     seen = Observed(Change("matchers 1->3"), 1.0, 8.0, 17.0, 22.0, operation, [(17.0, step(prepare=4000, copy=1000))])
-    (found,) = scaling_report.all_figures(parsed(), material, traffic, [seen], "waves")
+    (found,) = scaling_report.all_results(parsed(), material, traffic, [seen], "waves")
     return found
 
 
@@ -435,8 +437,8 @@ def test_what_others_print_is_not_among_the_json(
         return None, [Observed(Change("matchers 1->3"), 0.0)]
 
     monkeypatch.setattr(scaling, "drive", drive)
-    monkeypatch.setattr(scaling, "make_material", lambda options: None)
-    monkeypatch.setattr(scaling, "all_figures", lambda *arguments: [figures])
+    monkeypatch.setattr(scaling, "prepare_workload", lambda options: None)
+    monkeypatch.setattr(scaling, "all_results", lambda *arguments: [figures])
     monkeypatch.setattr(scaling, "deliveries", lambda traffic: None)
     assert scaling.main(["--json"]) == 0
     out, err = capsys.readouterr()

@@ -19,8 +19,8 @@ from typing import Any, ClassVar
 import pytest
 
 from configs.grafana import render
-from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 from configs.grafana.drawing import Answer, draw
+from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
 from configs.grafana.units import shown
 
 
@@ -161,19 +161,19 @@ def test_which_cluster_must_be_clear(
 
 def test_trouble_names_the_question(server: str) -> None:
     prometheus = Prometheus(server)
-    with pytest.raises(PrometheusError, match=r"refuses query 'refused': parse error: unexpected character"):
+    with pytest.raises(PrometheusError, match=r"rejected query 'refused': parse error: unexpected character"):
         prometheus.now("refused")
-    with pytest.raises(PrometheusError, match=r"refuses query 'garbled': no json"):
+    with pytest.raises(PrometheusError, match=r"rejected query 'garbled': no json"):
         prometheus.now("garbled")
     assert [one.values for one in prometheus.now("1")] == [(1.0,)]
     assert prometheus.scrape_interval_s() == 62
-    with pytest.raises(PrometheusError, match="no http or https address"):
+    with pytest.raises(PrometheusError, match="not an http or https URL"):
         Prometheus("file:///etc/passwd")
 
 
 def test_nobody_answers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert render.main(["--prometheus", "http://127.0.0.1:9", "--to", str(tmp_path)]) == 1
-    assert "http://127.0.0.1:9 does not answer" in capsys.readouterr().err
+    assert "http://127.0.0.1:9 did not answer" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("scrape_s", "step_s", "window"), [(5, 2, "20s"), (1, 60, "61s"), (0.2, 0.2, "1s")])
