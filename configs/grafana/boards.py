@@ -58,7 +58,7 @@ class Panel:
 
     def __post_init__(self) -> None:
         assert 0 < self.width <= WIDTH, f"{self.title}: {self.width} columns"
-        assert self.queries, f"{self.title} asks nothing"
+        assert self.queries, f"{self.title} has no queries"
         values = [value for value, _ in self.thresholds]
         assert values == sorted(values), f"{self.title}: thresholds do not ascend"
 

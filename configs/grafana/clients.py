@@ -13,7 +13,7 @@ CLIENTS = Row(
     (
         Panel(
             "Clients",
-            "Clients that are logged in, by connection point; and durable sessions, connected or not.",
+            "Logged-in clients per connection point, and durable sessions (connected or not).",
             (
                 Query(total("sessions", by="slot"), POINT),
                 Query(total("durable_sessions"), "durable sessions"),
@@ -22,10 +22,10 @@ CLIENTS = Row(
         ),
         Panel(
             "Connections",
-            "Open sockets (if there are more than clients, some do not log in), and connections ended a second.",
+            "Open sockets, including those not logged in, and connections closed by the broker per second.",
             (
                 Query(total("connections"), "open"),
-                Query(rate("connections_refused_total"), "ended a second"),
+                Query(rate("connections_refused_total"), "closed per second"),
                 Query(rate("slow_clients_disconnected_total"), "of these, slow clients"),
             ),
             width=8,
@@ -39,18 +39,17 @@ CLIENTS = Row(
         ),
         Panel(
             "Time to subscribe",
-            "Time from the request to open or close a subscription until every matcher concerned has done it.",
+            "Time from a subscribe or unsubscribe request until all affected matchers have applied it.",
             quantiles("subscribe_ack_seconds", 0.5, 0.99),
             unit="s",
             thresholds=((0.5, "red"),),
             logarithmic=True,
             minimum=None,
-            empty="nobody subscribes",
+            empty="no subscribe requests",
         ),
         Panel(
             "Publishers' credit in use",
-            "Bytes of publications that are not acknowledged, by connection point. As they near "
-            "flow.publish_pool_bytes (64 MiB by default), publishers are slowed down.",
+            "Unacknowledged bytes. Publishers are throttled near flow.publish_pool_bytes (64 MiB by default).",
             (Query(total("publications_in_flight_bytes", by="slot"), POINT),),
             unit="bytes",
             thresholds=((64 * 1024 * 1024, "red"),),
@@ -63,16 +62,15 @@ DROPS = Row(
     (
         Panel(
             "Dropped notifications",
-            "Notifications not delivered, by the subscription's policy, or `quota` of a durable session. With "
-            "`latest_per_key` a newer value has replaced them, as the subscriber asked.",
+            "Dropped notifications by overflow policy or durable session `quota`. With `latest_per_key`, a newer "
+            "value replaced the notification, as the subscriber requested.",
             (Query(rate("dropped_total", by="reason"), "{{reason}}"),),
             unit="cps",
             kind="stacked",
         ),
         Panel(
-            "Share dropped",
-            "Dropped notifications as a share of all, latest_per_key left out. Dashed: from here on the alert "
-            "KittiwakeDropsNotifications is raised.",
+            "Drop ratio",
+            "Excludes latest_per_key. The dashed line is the threshold of the alert KittiwakeDropsNotifications.",
             (
                 Query(
                     f"{rate('dropped_total', of=NOT_REPLACED, window='5m')} "
@@ -84,7 +82,7 @@ DROPS = Row(
             thresholds=((0.001, "red"),),
         ),
         Panel(
-            "Waiting for clients",
+            "Queued notifications",
             "Notifications in the queues of clients that have no credit left.",
             (Query(total("notifications_queued", by="slot, where"), f"{POINT}, {{{{where}}}}"),),
             kind="stacked",
@@ -92,15 +90,13 @@ DROPS = Row(
         ),
         Panel(
             "Acknowledgements held",
-            "Runs of publications whose acknowledgement waits for a place in the queue of a subscriber with policy "
-            "block: these publishers are slowed down.",
+            "Publication batches whose acknowledgement waits for queue space of a subscriber with policy `block`.",
             (Query(total("runs_held", by="slot"), POINT),),
             width=8,
         ),
         Panel(
-            "Delivered twice or never",
-            "Notifications of durable sessions within 5 minutes: those delivered once more, flagged `redelivered`, and "
-            "those put into the dead-letter file.",
+            "Redeliveries and dead letters",
+            "Notifications of durable sessions that were redelivered or dead-lettered in the last 5 minutes.",
             (
                 Query(grown("redelivered_total", window="5m"), "redelivered"),
                 Query(grown("dead_letters_total", window="5m"), "dead letters"),
@@ -115,8 +111,8 @@ STORED = Row(
     (
         Panel(
             "Durable sessions",
-            "Bytes on disk of the notifications stored for durable sessions. Dashed: four fifths of the default of "
-            "durable.total_bytes, where the alert KittiwakeDurableSessionsNearQuota is raised.",
+            "Disk use of durable sessions. The dashed line is 80 % of the default durable.total_bytes, the threshold "
+            "of the alert KittiwakeDurableSessionsNearQuota.",
             (Query(total("durable_bytes", by="slot"), POINT),),
             unit="bytes",
             thresholds=((0.8 * 512 * 1024 * 1024, "red"),),
@@ -124,40 +120,38 @@ STORED = Row(
         ),
         Panel(
             "Valid publications",
-            "Publications kept for later subscribers while they are valid, and how many a second new subscriptions "
-            "get.",
+            "Retained publications, and their deliveries to new subscriptions per second.",
             (
-                Query(total("valid_publications"), "kept"),
-                Query(rate("valid_given_total"), "given a second"),
+                Query(total("valid_publications"), "retained"),
+                Query(rate("valid_given_total"), "delivered per second"),
             ),
             width=8,
         ),
         Panel(
             "Memory of valid publications",
-            "Memory of the publications kept while they are valid; at most valid.bytes at each connection point.",
+            "Memory used by retained publications, limited to valid.bytes per connection point.",
             (Query(total("valid_bytes", by="slot"), POINT),),
             unit="bytes",
             width=8,
         ),
         Panel(
             "Matched output",
-            "Rows committed to the matched output, a second.",
+            "Rows committed to the matched output per second.",
             (Query(rate("output_rows_total", by="slot"), "exit_point {{slot}}"),),
             unit="cps",
             width=8,
             empty="no output is configured",
         ),
         Panel(
-            "Output that waits",
+            "Pending output",
             "Rows of the matched output that are not committed yet. Their number grows when the disk is slow.",
             (Query(total("output_pending_rows", by="slot"), "exit_point {{slot}}"),),
             width=8,
             empty="no output is configured",
         ),
         Panel(
-            "Trouble with the disk",
-            "Writes to the matched output that failed and were tried again, within 5 minutes; and 1 while the disk is "
-            "full.",
+            "Disk errors",
+            "Failed writes to the matched output in the last 5 minutes, and 1 while the disk is full.",
             (
                 Query(grown("output_errors_total", by="slot", window="5m"), "failed writes of {{slot}}"),
                 Query(greatest("output_disk_full", by="slot"), "disk of {{slot}} full"),
@@ -172,7 +166,7 @@ STORED = Row(
 BOARD = Board(
     "kittiwake-clients",
     "Kittiwake / Clients and drops",
-    "Who is there, who does not keep up, what was dropped and why, and what is stored.",
+    "Connections, slow clients, dropped notifications and stored data.",
     (CLIENTS, DROPS, STORED),
     MARKS,
 )

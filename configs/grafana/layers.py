@@ -15,30 +15,30 @@ LOAD = Row(
     "Load",
     (
         Panel(
-            "Time in use",
-            "Share of its time that a slice handles what came and sends what follows. One that stands out has a slow "
-            "machine or an uneven share; all of a layer high: scale it.",
+            "Utilisation",
+            "Fraction of time that a slice is busy. One high slice indicates a slow machine or uneven load. If all "
+            "slices of a layer are high, scale the layer out.",
             (Query(rate("useful_seconds_total", by="layer, slot", of=CHOSEN), SLICE),),
             unit="percentunit",
             thresholds=((0.7, "yellow"), (0.85, "red")),
         ),
         Panel(
-            "Processor",
-            "Processor time of the slice's process, all threads. Well above the time in use: garbage collection, Ray, "
-            "or the kernel; well below: the machine has more to do than it has cores.",
+            "CPU",
+            "CPU use of the slice's process. A value well above utilisation indicates garbage collection, Ray or "
+            "kernel work. A value well below it means that the machine is short of cores.",
             (Query(rate("cpu_seconds_total", by="layer, slot", of=CHOSEN), SLICE),),
             unit="percentunit",
         ),
         Panel(
             "Backlog of messages",
-            "Messages sent to another layer and not confirmed. Each is a batch; confirmations come at least every 50 "
-            "ms. Dashed: from here on the alert KittiwakeBacklogGrowing is raised if they grow.",
+            "Unacknowledged batches sent to another layer. Acknowledgements arrive at least every 50 ms. A backlog "
+            "that grows above the dashed line raises the alert KittiwakeBacklogGrowing.",
             (Query(total("lane_backlog_messages", by="layer, slot, to", of=CHOSEN), f"{SLICE} to {{{{to}}}}"),),
             thresholds=((500, "red"),),
         ),
         Panel(
             "Backlog of bytes",
-            "Bytes of the messages sent to another layer and not confirmed. The publishers' credit bounds them.",
+            "Unacknowledged bytes sent to another layer, bounded by the publishers' credit.",
             (Query(total("lane_backlog_bytes", by="layer, slot, to", of=CHOSEN), f"{SLICE} to {{{{to}}}}"),),
             unit="bytes",
         ),
@@ -50,8 +50,8 @@ LOAD = Row(
         ),
         Panel(
             "Publications",
-            "Publications a second that each slice has accepted, routed, searched or released. Every partition of the "
-            "matchers searches all of them, and its copies share them.",
+            "Publications per second at each slice. Every matcher partition sees all publications, and its copies "
+            "divide them.",
             (
                 Query(rate("publications_accepted_total", by="slot"), "connection_point {{slot}}"),
                 Query(rate("publications_routed_total", by="slot"), "access_point {{slot}}"),
@@ -64,12 +64,12 @@ LOAD = Row(
 )
 
 DELAY = Row(
-    "Where the delay comes from",
+    "Latency breakdown",
     (
         Panel(
             "Age on arrival, p99",
-            "How old publications are when a layer takes them up. The step from one layer to the next is the time in "
-            "the former and in the queue to the latter.",
+            "Age of publications on arrival at each layer. The difference between two layers is the processing time "
+            "of the first plus the queueing time of the second.",
             (
                 Query(quantile(0.99, "publication_age_seconds", by="layer"), "{{layer}}"),
                 Query(quantile(0.99, "notification_delay_seconds"), "delivered"),
@@ -85,16 +85,15 @@ DELAY = Row(
             unit="s",
         ),
         Panel(
-            "Match time, all of it",
-            "Publications a second by the time that a matcher has taken for one.",
+            "Match time distribution",
+            "Publications per second, by match time.",
             (Query(buckets("match_seconds"), "{{le}}"),),
             unit="s",
             kind="heatmap",
         ),
         Panel(
             "Size of batches, mean",
-            "Publications in a batch. It grows by itself as the load does: whatever has arrived in one turn goes on "
-            "together.",
+            "Publications per batch. Batches grow with the load, because pending input is sent together.",
             (
                 Query(
                     f"{rate('publications_routed_total', by='slot')} / "
@@ -134,7 +133,7 @@ MATCHERS = Row(
         ),
         Panel(
             "Memory of subscriptions",
-            "The matching index, and the normal forms that it was made from.",
+            "Memory used by the matching index and by the filters' normal forms.",
             (
                 Query(total("index_bytes", by="slot"), "index of {{slot}}"),
                 Query(total("subscription_bytes", by="slot"), "normal forms of {{slot}}"),
@@ -144,7 +143,7 @@ MATCHERS = Row(
         ),
         Panel(
             "Hits",
-            "Subscriptions found to match, a second.",
+            "Matching subscriptions found per second.",
             (Query(rate("hits_total", by="slot"), MATCHER),),
             unit="cps",
             width=6,
@@ -157,24 +156,23 @@ JOINING = Row(
     (
         Panel(
             "Released publications",
-            "Publications released by exit points, by outcome. `repeated` ones were released before and are left out; "
-            "publishers that reconnect send them.",
+            "Publications released by exit points. `repeated` counts discarded duplicates, such as retransmissions.",
             (Query(rate("publications_released_total", by="outcome"), "{{outcome}}"),),
             unit="cps",
             width=8,
         ),
         Panel(
             "Incomplete",
-            "Parts of batches at exit points that wait for a matcher's answer or for an earlier part. One slow matcher "
-            "makes it grow.",
+            "Batch parts that wait at an exit point for a matcher's reply or an earlier part. Growth indicates a slow"
+            " matcher.",
             (Query(total("incomplete_shares", by="slot"), "exit_point {{slot}}"),),
             width=8,
         ),
         Panel(
             "Subscription changes",
-            "Subscriptions opened, updated or closed, a second; and the publishers that exit points remember.",
+            "Subscription changes per second, and publishers tracked for deduplication.",
             (
-                Query(rate("subscription_changes_total", of=ACCESS_POINTS), "changes a second"),
+                Query(rate("subscription_changes_total", of=ACCESS_POINTS), "changes per second"),
                 Query(total("publishers_known"), "publishers"),
             ),
             width=8,
@@ -185,7 +183,7 @@ JOINING = Row(
 BOARD = Board(
     "kittiwake-layers",
     "Kittiwake / Layers",
-    "Where time, memory and queues are, slice by slice.",
+    "Utilisation, memory and queues of each slice.",
     (LOAD, DELAY, MATCHERS, JOINING),
     MARKS,
     by_layer=True,

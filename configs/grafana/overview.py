@@ -12,9 +12,8 @@ SERVICE = Row(
     (
         Panel(
             "Late notifications",
-            "Share of notifications of the last 5 minutes that took more than 100 ms from the publication's acceptance "
-            "to its subscriber's queue. The objective allows 1 %; from 10 % on KittiwakeDelayBudgetBurnsFast is "
-            "raised.",
+            "Fraction of notifications in the last 5 minutes that took over 100 ms to reach the subscriber's queue. "
+            "The objective allows 1 %, and 10 % raises the alert KittiwakeDelayBudgetBurnsFast.",
             (Query(recorded("cluster:kittiwake_notification_delay_late:ratio5m")),),
             unit="percentunit",
             kind="number",
@@ -24,8 +23,8 @@ SERVICE = Row(
             empty="no notifications",
         ),
         Panel(
-            "Delay, p99",
-            "99 of 100 notifications of the last minute were faster. Read from histogram buckets, exact to a third.",
+            "Latency, p99",
+            "p99 latency over the last minute, estimated from histogram buckets to within a third.",
             (Query(recorded("cluster:kittiwake_notification_delay_seconds:p99_1m")),),
             unit="s",
             kind="number",
@@ -36,8 +35,7 @@ SERVICE = Row(
         ),
         Panel(
             "Error budget left",
-            "Share of the error budget that is left, for each objective of the autoscaler's policy. Below 0 the "
-            "objective is missed.",
+            "Remaining error budget of each autoscaler objective. A negative value means that it is missed.",
             (Query(greatest("slo_budget_left", by="slo"), "{{slo}}"),),
             unit="percentunit",
             kind="number",
@@ -50,7 +48,7 @@ SERVICE = Row(
         ),
         Panel(
             "Publication rate",
-            "Publications accepted from clients, a second.",
+            "Publications accepted from clients per second.",
             (Query(recorded("cluster:kittiwake_publications_accepted:rate1m")),),
             unit="cps",
             kind="number",
@@ -59,8 +57,7 @@ SERVICE = Row(
         ),
         Panel(
             "Slices lost",
-            "Slices that do not answer or are being replaced. That takes seconds; after a minute the alert "
-            "KittiwakeSliceLost is raised.",
+            "Slices that are unresponsive or being replaced. After a minute, this raises the alert KittiwakeSliceLost.",
             (Query(total("slices_lost")),),
             unit="none",
             kind="number",
@@ -70,8 +67,7 @@ SERVICE = Row(
         ),
         Panel(
             "Publications unaccounted for",
-            "Accepted publications less those matched, unmatched, rejected, repeated, abandoned and in flight. Always "
-            "0.",
+            "Accepted minus matched, unmatched, rejected, repeated, abandoned and in flight. This must be 0.",
             (Query(f"sum({recorded('slot:kittiwake_publications_unaccounted:sum')})"),),
             unit="none",
             kind="number",
@@ -82,9 +78,8 @@ SERVICE = Row(
             minimum=None,
         ),
         Panel(
-            "Notification delay",
-            "From a publication's acceptance at a connection point until the notification is in its subscriber's "
-            "queue. Dashed: the objective for 99 %.",
+            "Notification latency",
+            "Time from a publication's acceptance to the subscriber's queue. The dashed line is the p99 objective.",
             quantiles("notification_delay_seconds", 0.5, 0.99, 0.999),
             unit="s",
             thresholds=((OBJECTIVE_S, "red"),),
@@ -92,9 +87,8 @@ SERVICE = Row(
             minimum=None,
         ),
         Panel(
-            "Notification delay, all of it",
-            "Notifications a second by delay. A band that moves up is a layer that becomes slow; a second band is one "
-            "slice of several.",
+            "Notification latency distribution",
+            "Notifications per second by latency. A rising band indicates a slow layer, a second band one slow slice.",
             (Query(buckets("notification_delay_seconds"), "{{le}}"),),
             unit="s",
             kind="heatmap",
@@ -107,7 +101,7 @@ TRAFFIC = Row(
     (
         Panel(
             "Publications",
-            "Accepted from clients, and what became of them as known from their acknowledgements.",
+            "Publications accepted from clients, and their acknowledged outcomes.",
             (
                 Query(rate("publications_accepted_total"), "accepted"),
                 Query(rate("publications_matched_total"), "matched"),
@@ -119,7 +113,7 @@ TRAFFIC = Row(
         ),
         Panel(
             "Notifications",
-            "Written to clients, and not written because a slow client's policy or quota said so.",
+            "Notifications delivered, and those dropped by a slow client's policy or quota.",
             (
                 Query(rate("delivered_total"), "delivered"),
                 Query(rate("dropped_total"), "dropped"),
@@ -128,8 +122,8 @@ TRAFFIC = Row(
             width=8,
         ),
         Panel(
-            "On their way",
-            "Publications whose outcome is not known, and notifications that wait for their clients' credit.",
+            "In flight",
+            "Unacknowledged publications, and notifications that wait for a client's credit.",
             (
                 Query(total("publications_in_flight"), "publications in flight"),
                 Query(total("notifications_queued", by="where"), "notifications in {{where}}"),
@@ -157,8 +151,7 @@ SIZE = Row(
         ),
         Panel(
             "Busiest slice of each layer",
-            "Share of its time that a layer's busiest slice works. Policies aim at 60 to 70 %; above 85 % delays grow "
-            "without a bound.",
+            "Utilisation of each layer's busiest slice. Policies target 60 to 70 %; above 85 %, latency rises steeply.",
             (
                 Query(
                     f"max by (layer) ({rate('useful_seconds_total', by='layer, slot')})",
@@ -185,7 +178,7 @@ SIZE = Row(
 BOARD = Board(
     "kittiwake-overview",
     "Kittiwake / Overview",
-    "Whether subscribers get what they are due in time, how much it is, and with how many slices.",
+    "Latency, throughput and cluster size.",
     (SERVICE, TRAFFIC, SIZE),
     MARKS,
 )

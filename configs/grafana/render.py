@@ -90,11 +90,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m configs.grafana.render", description="Draw the dashboards' panels from a running Prometheus."
     )
-    parser.add_argument("--prometheus", required=True, metavar="URL", help="where it is, as http://127.0.0.1:9090")
-    parser.add_argument("--to", required=True, type=Path, metavar="DIRECTORY", help="where the PNG files go")
-    parser.add_argument("--cluster", help="its name, where Prometheus knows several")
-    parser.add_argument("--board", action="append", choices=known, help="only this one; may be given more than once")
-    parser.add_argument("--minutes", type=float, default=15.0, help="how far back from now (default: %(default)g)")
+    parser.add_argument("--prometheus", required=True, metavar="URL", help="for example http://127.0.0.1:9090")
+    parser.add_argument("--to", required=True, type=Path, metavar="DIRECTORY", help="output directory")
+    parser.add_argument("--cluster", help="cluster name, if Prometheus monitors several")
+    parser.add_argument("--board", action="append", choices=known, help="render only this dashboard; repeatable")
+    parser.add_argument("--minutes", type=float, default=15.0, help="length of the time range (default: %(default)g)")
     chosen = parser.parse_args(arguments)
     if not chosen.minutes > 0:
         parser.error(f"--minutes {chosen.minutes:g}: it must be above 0")
@@ -116,8 +116,8 @@ def _cluster(prometheus: Prometheus, wanted: str | None) -> str:
     if wanted is None and len(known) == 1:
         return known[0]
     if wanted not in known:
-        which = f"no cluster {wanted!r}" if wanted else "not one cluster alone"
-        raise PrometheusError(f"Prometheus knows {which}, but these: {', '.join(known) or 'none'}")
+        which = f"unknown cluster {wanted!r}" if wanted else "choose a cluster with --cluster"
+        raise PrometheusError(f"{which}; Prometheus has metrics for: {', '.join(known) or 'none'}")
     return wanted
 
 

@@ -13,9 +13,9 @@ PROPOSALS = Row(
     "Decisions",
     (
         Panel(
-            "What each trigger proposes",
-            "Slices of a layer, before rounding up. The largest proposal counts; forecasts may only raise it, costs "
-            "and efficiency only lower it.",
+            "Proposals by trigger",
+            "Proposed slices before rounding up. The largest proposal wins. Forecasts can only raise it, and cost and"
+            " efficiency limits can only lower it.",
             (
                 Query(
                     greatest("desired_replicas", by="layer, trigger", of=f'{CHOSEN},trigger!="decision"'),
@@ -28,12 +28,11 @@ PROPOSALS = Row(
         ),
         Panel(
             "Decision and slices",
-            "Slices that the autoscaler decided on, slices asked of the coordinator, and slices that run. "
-            "Matchers are counted in processes: partitions times copies.",
+            "Slice counts decided, requested and running. The matcher count is partitions times copies.",
             (
                 Query(greatest("desired_replicas", by="layer", of=f"{CHOSEN},{DECISION}"), "{{layer}}: decision"),
-                Query(greatest("slices_wanted", by="layer", of=CHOSEN), "{{layer}}: asked for"),
-                Query(greatest("slices", by="layer", of=CHOSEN), "{{layer}}: there"),
+                Query(greatest("slices_wanted", by="layer", of=CHOSEN), "{{layer}}: requested"),
+                Query(greatest("slices", by="layer", of=CHOSEN), "{{layer}}: running"),
                 Query(greatest("matcher_partitions"), "matcher partitions"),
                 Query(greatest("matcher_copies"), "matcher copies"),
             ),
@@ -43,8 +42,7 @@ PROPOSALS = Row(
         ),
         Panel(
             "Decisions by direction",
-            "Decisions within a minute to grow (out) or shrink (in). If they alternate, lengthen "
-            "stabilization_window_s.",
+            "Scale-out and scale-in decisions per minute. If they alternate, increase stabilization_window_s.",
             (
                 Query(
                     grown("decisions_total", by="layer, direction", of=f'{CHOSEN},direction!="stay"', window="1m"),
@@ -56,8 +54,7 @@ PROPOSALS = Row(
         ),
         Panel(
             "Prevented changes, by reason",
-            "Decisions within a minute in which a stage kept the autoscaler from what the triggers proposed; "
-            "`kittiwake autoscaler explain` has the words.",
+            "Proposals blocked per minute. For details, run `kittiwake autoscaler explain`.",
             (
                 Query(
                     grown("decision_blocked_total", by="layer, reason", of=CHOSEN, window="1m"),
@@ -65,7 +62,7 @@ PROPOSALS = Row(
                 ),
             ),
             kind="stacked",
-            empty="nothing was kept back",
+            empty="no blocked changes",
         ),
     ),
 )
@@ -84,8 +81,8 @@ OBJECTIVES = Row(
         ),
         Panel(
             "Burn rate",
-            "How fast an error budget is used up: 1 uses it up exactly within the objective's period. Dashed: where "
-            "the slow and the fast window of the ready policies ask for more slices.",
+            "At a burn rate of 1, the error budget lasts exactly the objective's period. The dashed lines are the "
+            "scale-out thresholds of the bundled policies' slow and fast windows.",
             (Query(greatest("slo_burn_rate", by="slo, window"), "{{slo}}, {{window}}"),),
             thresholds=((2, "yellow"), (10, "red")),
             empty="no objectives",
@@ -94,11 +91,11 @@ OBJECTIVES = Row(
 )
 
 MODEL = Row(
-    "What more slices gain and cost",
+    "Efficiency and cost",
     (
         Panel(
             "Utilisation",
-            "Share of its time that a layer's busiest slice works, as the autoscaler has seen it.",
+            "Utilisation of each layer's busiest slice, as measured by the autoscaler.",
             (Query(greatest("utilisation", by="layer", of=CHOSEN), "{{layer}}"),),
             unit="percentunit",
             thresholds=((0.7, "yellow"), (0.85, "red")),
@@ -115,8 +112,8 @@ MODEL = Row(
         ),
         Panel(
             "Serial fraction (Karp and Flatt)",
-            "Part of the work that more slices do not share, from measurements. Flat as slices are added: it is "
-            "serial; rising: it is overhead, and more slices do not help.",
+            "Measured fraction of the work that does not parallelise. If it rises with the number of slices, the "
+            "cause is overhead, and more slices will not help.",
             (Query(greatest("karp_flatt", by="layer", of=CHOSEN), "{{layer}}"),),
             unit="percentunit",
             minimum=None,
@@ -124,13 +121,12 @@ MODEL = Row(
         ),
         Panel(
             "Cost",
-            "Price of the running slices for an hour, and of a million notifications at the present rate, in the "
-            "policy's currency.",
+            "Cost per hour and per million notifications at the current rate, in the policy's currency.",
             (
-                Query(greatest("cost_per_hour"), "an hour"),
+                Query(greatest("cost_per_hour"), "per hour"),
                 Query(
                     f"{greatest('cost_per_hour')} / ({rate('delivered_total')} * 3600 / 1000000 > 0)",
-                    "a million notifications",
+                    "per million notifications",
                 ),
             ),
             unit="short",
@@ -142,7 +138,7 @@ MODEL = Row(
 BOARD = Board(
     "kittiwake-autoscaler",
     "Kittiwake / Autoscaler",
-    "What the autoscaler sees, what each trigger proposes, what it decides and what that costs.",
+    "The autoscaler's inputs, proposals, decisions and cost.",
     (PROPOSALS, OBJECTIVES, MODEL),
     MARKS,
     by_layer=True,

@@ -12,8 +12,8 @@ NOW = Row(
     "Changes",
     (
         Panel(
-            "Under way",
-            "Whether the view changes at the moment.",
+            "In progress",
+            "Whether a view change is in progress.",
             (Query(greatest("transition_running")),),
             unit="bool_yes_no",
             kind="number",
@@ -33,7 +33,7 @@ NOW = Row(
         ),
         Panel(
             "Operations in an hour",
-            "Requests for other sizes, by result; `merged`: a later request took its place.",
+            "Scaling requests by result. `merged` means that a later request superseded it.",
             (Query(grown("operations_total", by="result", window="1h"), "{{result}}"),),
             unit="short",
             kind="number",
@@ -43,8 +43,7 @@ NOW = Row(
         ),
         Panel(
             "Recoveries in an hour",
-            "Each replaces one dead slice or several. More than 3 in 15 minutes raise the alert "
-            "KittiwakeSlicesDieAgainAndAgain.",
+            "Recoveries from failed slices. More than 3 in 15 minutes raise the alert KittiwakeSlicesDieAgainAndAgain.",
             (Query(grown("recoveries_total", window="1h")),),
             unit="short",
             kind="number",
@@ -54,8 +53,8 @@ NOW = Row(
             decimals=0,
         ),
         Panel(
-            "Slices, there and wanted",
-            "Slices that run, and slices asked for last. An operation leads from the one to the other.",
+            "Running and requested slices",
+            "Running slices, and the target of the latest scaling request.",
             (
                 Query(greatest("slices", by="layer"), "{{layer}}"),
                 Query(greatest("slices_wanted", by="layer"), "{{layer}} wanted"),
@@ -65,8 +64,8 @@ NOW = Row(
             decimals=0,
         ),
         Panel(
-            "Number of the view, by slice",
-            "Every slice follows the coordinator; a view change waits for one whose number is lower.",
+            "Epoch by slice",
+            "The epoch of each slice's view. A view change waits for slices that lag behind.",
             (Query(greatest("view_epoch", by="layer, slot"), "{{layer}} {{slot}}"),),
             unit="none",
             kind="steps",
@@ -77,12 +76,12 @@ NOW = Row(
 )
 
 COST = Row(
-    "What changes cost",
+    "Cost of changes",
     (
         Panel(
             "Duration by phase, mean",
-            "Duration of the view changes of the last 5 minutes. `copy` grows with the subscriptions that move, "
-            "`switch` with the messages on their way between slices.",
+            "View changes of the last 5 minutes. `copy` grows with the number of moved subscriptions, and `switch` "
+            "with the messages in flight.",
             (Query(mean("transition_seconds", by="phase", window=RECENT), "{{phase}}"),),
             unit="s",
             logarithmic=True,
@@ -90,8 +89,8 @@ COST = Row(
             empty="no view change in 5 minutes",
         ),
         Panel(
-            "Notification delay",
-            "Delay that subscribers notice during view changes, which are marked on the time axis.",
+            "Notification latency",
+            "Notification latency. View changes are marked on the time axis.",
             quantiles("notification_delay_seconds", 0.5, 0.99),
             unit="s",
             thresholds=((0.1, "red"),),
@@ -100,7 +99,7 @@ COST = Row(
         ),
         Panel(
             "Moved",
-            "Key groups that have got another matcher, and subscriptions copied for that, within a minute.",
+            "Key groups and subscriptions moved to another matcher per minute.",
             (
                 Query(grown("moved_groups_total", window="1m"), "key groups"),
                 Query(grown("moved_subscriptions_total", window="1m"), "subscriptions"),
@@ -116,7 +115,7 @@ COST = Row(
         ),
         Panel(
             "Parked",
-            "Publications and changes of subscriptions that the strategy `stop_swap` holds back; 0 with all others.",
+            "Publications and subscription changes held back by the strategy `stop_swap`.",
             (Query(total("parked", by="what"), "{{what}}"),),
             width=8,
         ),
@@ -128,8 +127,7 @@ RECOVERY = Row(
     (
         Panel(
             "Duration of recoveries by phase, mean",
-            "Duration of the recoveries of the last 5 minutes. `start` is the time for a new process; spares make it "
-            "short.",
+            "Recoveries of the last 5 minutes. `start` is process startup, which spares shorten.",
             (Query(mean("recovery_seconds", by="phase", window=RECENT), "{{phase}}"),),
             unit="s",
             width=8,
@@ -137,7 +135,7 @@ RECOVERY = Row(
         ),
         Panel(
             "Slices lost",
-            "Slices that do not answer or are being replaced, by layer.",
+            "Slices that are unresponsive or being replaced, by layer.",
             (Query(greatest("slices_lost", by="layer"), "{{layer}}"),),
             unit="none",
             kind="steps",
@@ -145,12 +143,11 @@ RECOVERY = Row(
             decimals=0,
         ),
         Panel(
-            "Sent again",
-            "Publications sent once more after a slice died, and the notifications that came twice by that and were "
-            "left out.",
+            "Retransmissions",
+            "Publications retransmitted after a slice failed, and the duplicate notifications that were discarded.",
             (
-                Query(rate("publications_sent_again_total"), "publications sent again"),
-                Query(rate("repeats_dropped_total"), "notifications left out"),
+                Query(rate("publications_sent_again_total"), "publications retransmitted"),
+                Query(rate("repeats_dropped_total"), "duplicates discarded"),
                 Query(rate("publications_abandoned_total"), "publications abandoned"),
             ),
             unit="cps",
@@ -162,7 +159,7 @@ RECOVERY = Row(
 BOARD = Board(
     "kittiwake-transitions",
     "Kittiwake / Transitions",
-    "Changes of the view: what they moved, how long each phase took, what they cost; and recoveries.",
+    "View changes and recoveries, with their duration and the data moved.",
     (NOW, COST, RECOVERY),
     MARKS,
 )

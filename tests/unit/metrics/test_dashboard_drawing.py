@@ -141,9 +141,9 @@ def test_lines_do_not_bridge_what_is_missing() -> None:
 @pytest.mark.parametrize(
     ("clusters", "arguments", "said"),
     [
-        ([], [], "not one cluster alone, but these: none"),
-        (["a", "b"], [], "not one cluster alone, but these: a, b"),
-        (["a", "b"], ["--cluster", "c"], "no cluster 'c', but these: a, b"),
+        ([], [], "choose a cluster with --cluster; Prometheus has metrics for: none"),
+        (["a", "b"], [], "choose a cluster with --cluster; Prometheus has metrics for: a, b"),
+        (["a", "b"], ["--cluster", "c"], "unknown cluster 'c'; Prometheus has metrics for: a, b"),
     ],
 )
 def test_which_cluster_must_be_clear(
