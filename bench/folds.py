@@ -136,10 +136,10 @@ def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, direc
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--matches", type=int, default=100_000)
-    parser.add_argument("--keys", type=int, default=1000, help="stations")
+    parser.add_argument("--keys", type=int, default=1000, help="number of stations")
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--commit", type=int, default=50, help="matches in one commit of a durable session")
-    parser.add_argument("--directory", help="where its file is; by default among the temporary files")
+    parser.add_argument("--directory", help="directory for the session store (default: a temporary one)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)

@@ -277,12 +277,12 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.herd", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--clients", type=int, default=2000)
-    parser.add_argument("--rounds", type=int, default=3, help="how often all are cut off")
-    parser.add_argument("--tls", action="store_true", help="connect by TLS")
+    parser.add_argument("--rounds", type=int, default=3, help="number of mass disconnects")
+    parser.add_argument("--tls", action="store_true", help="connect over TLS")
     parser.add_argument("--connection-points", type=int, default=1)
-    parser.add_argument("--processes", type=int, default=2, help="that the clients are in")
-    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to be back, and to hear")
-    parser.add_argument("--calm", type=float, default=15.0, help="seconds that the witness is measured before the cut")
+    parser.add_argument("--processes", type=int, default=2, help="number of client processes")
+    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for recovery and for delivery")
+    parser.add_argument("--calm", type=float, default=15.0, help="seconds of baseline latency measurement")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if min(options.clients, options.rounds, options.connection_points, options.processes) < 1 or options.timeout <= 0:

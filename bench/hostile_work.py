@@ -8,6 +8,7 @@ SECONDS of simulated time: expensive filters, and malformed publications.
 
 from __future__ import annotations
 
+import argparse
 import struct
 import sys
 import time
@@ -126,4 +127,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    argparse.ArgumentParser(description=__doc__).parse_args()
     sys.exit(main())

@@ -114,7 +114,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.logins", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=5.0, help="for each kind of login")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration for each kind of login")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-logins-") as directory, contextlib.redirect_stdout(sys.stderr):

@@ -249,14 +249,15 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--engine", choices=("index", "numpy", "scan", "all"), help="default: index and numpy, and their ratio"
     )
-    parser.add_argument("--distribution", choices=("uniform", "zipf"), default="uniform", help="of sgim")
+    parser.add_argument(
+        "--distribution", choices=("uniform", "zipf"), default="uniform", help="value distribution of sgim"
+    )
     parser.add_argument(
         "--permission",
         choices=workloads.PERMISSIONS,
-        help="join `district == 3` to each filter, as for a restricted user: all publications match that, or some; "
-        "ignored: publications have a district, and no filter asks for it",
+        help="add `district == 3` to each filter, which all or some publications match; ignored: leave filters as is",
     )
-    parser.add_argument("--clients", type=int, default=10, help="subscriptions are dealt to them in turn")
+    parser.add_argument("--clients", type=int, default=10, help="number of clients that share the subscriptions")
     parser.add_argument("--batch", type=int, default=64, help="publications matched in one call")
     parser.add_argument("--repeats", type=int, default=5)
     parser.add_argument("--seed", type=int, default=1)

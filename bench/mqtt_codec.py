@@ -26,9 +26,9 @@ TOPIC = "home/sensor/1"
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--packets", type=int, default=200_000, help="in one round")
+    parser.add_argument("--packets", type=int, default=200_000, help="packets per round")
     parser.add_argument("--chunk", type=int, default=100, help="packets that arrive together")
-    parser.add_argument("--payload", type=int, default=101, help="bytes")
+    parser.add_argument("--payload", type=int, default=101, help="payload size in bytes")
     parser.add_argument("--repeats", type=int, default=5)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)

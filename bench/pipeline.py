@@ -292,7 +292,7 @@ def _quantile(delay: NDArray[np.float64], q: float) -> float | None:
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.pipeline", description=__doc__.partition("\n")[0])
     parser.add_argument("--workload", default="geofence")
-    parser.add_argument("--subscriptions", type=int, default=10_000, help="filters, over all clients")
+    parser.add_argument("--subscriptions", type=int, default=10_000, help="total number of subscriptions")
     parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
     parser.add_argument("--connection-points", type=int, default=1)
     parser.add_argument("--access-points", type=int, default=1)
@@ -301,7 +301,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--exit-points", type=int, default=1)
     parser.add_argument("--rate", default="max", help="publications per second, open loop; or max")
     parser.add_argument("--seconds", type=float, default=10.0)
-    parser.add_argument("--tls", action="store_true", help="clients connect by TLS")
+    parser.add_argument("--tls", action="store_true", help="connect over TLS")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)

@@ -187,7 +187,7 @@ async def _on_own_cluster(viewers: int, seconds: float) -> dict[str, dict[str, f
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--viewers", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=10, help="of each of the six phases")
+    parser.add_argument("--seconds", type=float, default=10, help="duration of each of the six phases")
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
     show({**run(_on_own_cluster(arguments.viewers, arguments.seconds)), **environment()}, as_json=arguments.json)

@@ -190,10 +190,12 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 def options_of(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench.walkers", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--walkers", type=int, default=1000)
-    parser.add_argument("--subscriptions", type=int, default=10, help="of each walker")
+    parser.add_argument("--subscriptions", type=int, default=10, help="subscriptions per walker")
     parser.add_argument("--at-once", type=int, default=10, help="walkers that step at the same time")
-    parser.add_argument("--seconds", type=float, default=5.0, help="for each method")
-    parser.add_argument("--straight", action="store_true", help="walk straight on, the worst case for the slack")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration for each method")
+    parser.add_argument(
+        "--straight", action="store_true", help="walk in straight lines, the worst case for set_context"
+    )
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if min(options.walkers, options.subscriptions, options.at_once, options.seconds) <= 0:

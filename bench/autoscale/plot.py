@@ -56,7 +56,7 @@ def draw(runs: Sequence[PolicyRun], points: Points, target_ms: float, title: str
     axes[0][0].set_ylim(bottom=0)
     axes[1][0].set_ylabel("slices")
     axes[1][0].set_ylim(bottom=0)
-    axes[2][0].set_ylabel("delay from due, ms")
+    axes[2][0].set_ylabel("latency, ms")
     axes[1][0].legend(loc="upper left", fontsize=7)
     axes[2][0].legend(loc="upper left", fontsize=7)
     figure.suptitle(title)

@@ -103,7 +103,7 @@ def accelerated(policy: ScalingPolicy, times: float) -> ScalingPolicy:
                 trigger["max_window_s"] = max(trigger["min_window_s"], trigger["max_window_s"])
     quick_policy = msgspec.convert(document, ScalingPolicy)
     wrong = list(contradictions(quick_policy))
-    assert not wrong, f"{policy.metadata.name} cannot be quickened {times:g} times: {wrong}"
+    assert not wrong, f"{policy.metadata.name} cannot be sped up {times:g} times: {wrong}"
     return quick_policy
 
 

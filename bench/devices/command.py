@@ -93,7 +93,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
     found = {}
     for name in options.beside:
         if command_of(name) is None:
-            print(f"bench.devices: {name} is not installed, and is left out")
+            print(f"bench.devices: {name} is not installed; skipping it")
             continue
         async with other_broker(name, directory) as broker:
             found[name] = await load(broker, OTHERS[name], options)
@@ -108,13 +108,15 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
 
 def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench.devices", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--clients", type=int, default=1000, help="devices")
-    parser.add_argument("--rates", type=int, nargs="+", help="readings a second of all devices; default: one of each")
-    parser.add_argument("--seconds", type=float, default=20.0, help="at each rate")
-    parser.add_argument("--warm-up", type=float, default=0, help="seconds at the lowest rate; default: half as many")
-    parser.add_argument("--qos", type=int, choices=(0, 1), default=0, help="of the devices that speak MQTT")
-    parser.add_argument("--filters", type=int, default=0, help="subscribers with a condition on the content")
-    parser.add_argument("--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="other brokers")
+    parser.add_argument("--clients", type=int, default=1000, help="number of devices")
+    parser.add_argument("--rates", type=int, nargs="+", help="total readings per second (default: one per device)")
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration at each rate")
+    parser.add_argument("--warm-up", type=float, default=0, help="warm-up seconds (default: half of --seconds)")
+    parser.add_argument("--qos", type=int, choices=(0, 1), default=0, help="QoS of MQTT publications")
+    parser.add_argument("--filters", type=int, default=0, help="number of subscribers with a content filter")
+    parser.add_argument(
+        "--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="brokers to compare with"
+    )
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)

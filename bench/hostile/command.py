@@ -320,10 +320,10 @@ def table(results: dict[str, Any]) -> Iterable[str]:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.hostile", description=__doc__.partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=60.0, help="half of it undisturbed, half under attack")
+    parser.add_argument("--seconds", type=float, default=60.0, help="total duration, half of it under attack")
     parser.add_argument("--rate", type=float, default=500.0, help="the victim's publications per second")
-    parser.add_argument("--scale", type=float, default=1.0, help="of the attacks' full numbers of connections")
-    parser.add_argument("--attacks", default="", help=f"comma-separated, of: {', '.join(ATTACKS)}")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplier for the number of connections")
+    parser.add_argument("--attacks", default="", help=f"comma-separated subset of: {', '.join(ATTACKS)}")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)

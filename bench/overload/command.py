@@ -224,19 +224,19 @@ WRONG = ("lost", "doubled", "out_of_order", "oracle_differences", "unacknowledge
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.overload", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=300.0, help="of overload")
-    parser.add_argument("--factor", type=float, default=1.5, help="of the capacity, during the overload")
+    parser.add_argument("--seconds", type=float, default=300.0, help="duration of the overload")
+    parser.add_argument("--factor", type=float, default=1.5, help="overload rate as a multiple of the capacity")
     parser.add_argument("--calibrate", type=float, default=10.0, help="seconds of closed loop")
     parser.add_argument("--calm", type=float, default=10.0, help="seconds at half the capacity, before")
     parser.add_argument("--after", type=float, default=40.0, help="seconds at half the capacity, after")
     parser.add_argument("--workload", default="geofence")
     parser.add_argument("--subscriptions", type=int, default=10_000)
-    parser.add_argument("--clients", type=int, default=10, help="connections that hold them")
+    parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
     parser.add_argument("--publishers", type=int, default=4)
     for layer in ("connection-points", "access-points", "matchers", "exit-points"):
         parser.add_argument(f"--{layer}", type=int, default=1)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--bars", action="store_true", help="the exit status judges speed and memory as well")
+    parser.add_argument("--bars", action="store_true", help="also fail if a speed or memory target is missed")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if min(options.seconds, options.factor, options.calibrate, options.calm, options.after, options.clients) <= 0:

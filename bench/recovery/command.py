@@ -77,19 +77,19 @@ def seconds(text: str) -> list[float]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="bench.recovery", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--role", choices=(*ROLES, "all"), default="all")
-    parser.add_argument("--kills", type=int, default=50, help="faults")
+    parser.add_argument("--kills", type=int, default=50, help="number of faults")
     parser.add_argument("--rate", type=float, default=2000.0, help="publications per second")
     parser.add_argument("--signal", choices=("KILL", "STOP"), default="KILL")
-    parser.add_argument("--stop-s", type=seconds, default="1,5,20", metavar="S,S", help="of STOP: how long, in turn")
-    parser.add_argument("--interval", type=interval, default="5:15", metavar="LOW:HIGH", help="s between faults")
+    parser.add_argument("--stop-s", type=seconds, default="1,5,20", metavar="S,S", help="pause lengths for STOP")
+    parser.add_argument("--interval", type=interval, default="5:15", metavar="LOW:HIGH", help="seconds between faults")
     parser.add_argument("--timeout", type=float, default=30.0, help="seconds that one takeover may take")
     parser.add_argument("--slices", type=slices, default="2-2-2-2", metavar="[CP-]AP-M-EP")
     parser.add_argument("--spares", type=int, default=0, help="ray.spares: processes kept warm for a takeover")
     parser.add_argument("--workload", choices=workloads.NAMES, default="geofence")
-    parser.add_argument("--subscriptions", type=int, default=10_000, help="over all clients")
-    parser.add_argument("--clients", type=int, default=10, help="connections that hold them")
-    parser.add_argument("--publishers", type=int, default=4, help="connections that publish")
-    parser.add_argument("--durable", choices=("auto", "yes", "no"), default="auto", help="the subscribers' sessions")
+    parser.add_argument("--subscriptions", type=int, default=10_000, help="total number of subscriptions")
+    parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
+    parser.add_argument("--publishers", type=int, default=4, help="publisher connections")
+    parser.add_argument("--durable", choices=("auto", "yes", "no"), default="auto", help="use durable sessions")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     return parser
@@ -227,7 +227,7 @@ def check(options: argparse.Namespace) -> None:
     if min(options.kills, options.subscriptions, options.clients, options.publishers) < 1 or options.rate <= 0:
         raise SystemExit("bench.recovery: kills, subscriptions, clients, publishers and the rate must be positive")
     if not 0 <= options.spares <= 64:
-        raise SystemExit(f"bench.recovery: {options.spares} spares; 0 to 64 are possible")
+        raise SystemExit(f"bench.recovery: --spares must be 0 to 64, not {options.spares}")
     if options.durable == "yes" and not has_durable_sessions():
         raise SystemExit("bench.recovery: --durable yes, and this SDK has no durable sessions")
     if (

@@ -56,21 +56,23 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--to", dest="goal", type=slices, default="1-3-1", metavar="[CP-]AP-M-EP")
     parser.add_argument("--replace", metavar="LAYER", help="also replace the lowest slot of this layer, e.g. matcher")
     parser.add_argument("--workload", choices=workloads.NAMES, default="geofence")
-    parser.add_argument("--subscriptions", type=int, default=100_000, help="that last, over all clients")
-    parser.add_argument("--clients", type=int, default=10, help="connections that hold them")
-    parser.add_argument("--publishers", type=int, default=4, help="connections that publish")
+    parser.add_argument("--subscriptions", type=int, default=100_000, help="number of permanent subscriptions")
+    parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
+    parser.add_argument("--publishers", type=int, default=4, help="publisher connections")
     parser.add_argument("--publish-rate", type=float, default=2000.0, help="publications per second")
     parser.add_argument("--subscribe-rate", type=float, default=1000.0, help="subscribe requests per second")
-    parser.add_argument("--strategy", action="append", choices=STRATEGIES, help="waves; several: a run for each")
-    parser.add_argument("--spares", type=int, default=0, help="ray.spares: processes that are warm, to be newcomers")
+    parser.add_argument(
+        "--strategy", action="append", choices=STRATEGIES, help="default: waves; repeat to compare strategies"
+    )
+    parser.add_argument("--spares", type=int, default=0, help="ray.spares: processes started in advance")
     parser.add_argument("--seconds-before", type=float, default=5.0)
     parser.add_argument("--seconds-after", type=float, default=5.0)
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds that one change may take")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--plot", type=Path, metavar="FILE.png", help="draw throughput and delay over time")
-    parser.add_argument("--matrix", action="store_true", help="every layer out and in at two sizes; one table")
+    parser.add_argument("--plot", type=Path, metavar="FILE.png", help="plot throughput and latency over time")
+    parser.add_argument("--matrix", action="store_true", help="scale every layer out and in, and print one table")
     parser.add_argument("--matrix-subscriptions", type=int, nargs="+", default=[10_000, 100_000], metavar="N")
-    parser.add_argument("--json", action="store_true", help="one JSON object a change on stdout")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per change")
     return parser
 
 

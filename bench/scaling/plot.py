@@ -68,7 +68,7 @@ def draw(runs: Sequence[StrategyRun], title: str, path: Path) -> None:
         delay.set_xlabel("seconds from the request to scale")
     axes[0][0].set_ylabel("notifications per second")
     axes[0][0].set_ylim(bottom=0)
-    axes[1][0].set_ylabel("delay from due, ms")
+    axes[1][0].set_ylabel("latency, ms")
     axes[0][0].legend(loc="lower left", fontsize=8)
     axes[1][0].legend(loc="upper left", fontsize=8)
     seen = dict.fromkeys(span.phase for run in runs for span in run.spans if span.end > span.begin)

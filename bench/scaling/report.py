@@ -176,7 +176,7 @@ def all_results(
     ]
     if count := count_all_unknown(traffic, material):
         rows[-1]["oracle_differences"] += count
-        rows[-1]["examples"].append(f"{count} notifications name publications or subscriptions that never were")
+        rows[-1]["examples"].append(f"{count} notifications refer to unknown publications or subscriptions")
     return rows
 
 

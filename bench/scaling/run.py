@@ -285,5 +285,5 @@ def held(status: dict[str, Any]) -> int:
 def afterwards(status: dict[str, Any]) -> list[str]:
     """Report leftover subscriptions and recoveries. This benchmark kills nothing, so any recovery is a false alarm."""
     recoveries = [*status["recoveries"], *filter(None, [status["recovery"]])]
-    wrong = [f"taken for dead: {', '.join(recovery['replaced'])}" for recovery in recoveries]
+    wrong = [f"declared dead: {', '.join(recovery['replaced'])}" for recovery in recoveries]
     return [*wrong, *([f"{count} subscriptions are left"] if (count := held(status)) else [])]

@@ -271,28 +271,30 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--clients", type=int, default=100, help="subscribers; a tenth is slow, a hundredth never reads"
     )
-    parser.add_argument("--slow-rate", type=float, default=1.0, help="notifications a second that a slow one reads")
-    parser.add_argument("--policy", default="drop_oldest", help="of the slow ones' subscriptions")
-    parser.add_argument("--window", type=int, default=256, help="of the slow ones: notifications that lie unread")
-    parser.add_argument("--queue", type=int, default=512, help="flow.queue_messages: what waits for a client at most")
+    parser.add_argument(
+        "--slow-rate", type=float, default=1.0, help="notifications per second that a slow client reads"
+    )
+    parser.add_argument("--policy", default="drop_oldest", help="overflow policy of the slow clients")
+    parser.add_argument("--window", type=int, default=256, help="receive window of the slow clients")
+    parser.add_argument("--queue", type=int, default=512, help="flow.queue_messages: queue limit per client")
     parser.add_argument("--rate", type=float, default=500.0, help="publications per second")
-    parser.add_argument("--seconds", type=float, default=60.0, help="that all loads last together")
-    parser.add_argument("--rounds", type=int, default=3, help="how often each of the two loads has its turn")
+    parser.add_argument("--seconds", type=float, default=60.0, help="total duration of all loads")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions of each load")
     parser.add_argument("--workload", default="geofence")
-    parser.add_argument("--subscriptions", type=int, default=10_000, help="of the others")
+    parser.add_argument("--subscriptions", type=int, default=10_000, help="subscriptions of the normal clients")
     parser.add_argument("--publishers", type=int, default=4)
     parser.add_argument("--connection-points", type=int, default=1)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if options.clients < 3 or min(options.rate, options.seconds, options.slow_rate, options.publishers) <= 0:
-        raise SystemExit("bench.slow: at least three clients, and rates, seconds and publishers above 0")
+        raise SystemExit("bench.slow: --clients must be at least 3; rates, seconds and publishers must be positive")
     if min(options.rounds, options.window, options.queue) < 1:
-        raise SystemExit("bench.slow: --rounds, --window and --queue are at least 1")
+        raise SystemExit("bench.slow: --rounds, --window and --queue must be at least 1")
     if load_s(options) < full_s(options) + WARM_UP_S:
         raise SystemExit(
-            f"bench.slow: a load lasts {load_s(options):g} s, and the slow ones' queues are full after "
-            f"{full_s(options):g} s: more --seconds, or fewer --rounds, or a smaller --window or --queue"
+            f"bench.slow: a load lasts {load_s(options):g} s, but the slow clients' queues fill only after "
+            f"{full_s(options):g} s: increase --seconds, or reduce --rounds, --window or --queue"
         )
     with tempfile.TemporaryDirectory(prefix="kittiwake-slow-") as directory, contextlib.redirect_stdout(sys.stderr):
         results = asyncio.run(measure(options, directory))

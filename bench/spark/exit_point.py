@@ -143,12 +143,12 @@ def parser() -> argparse.ArgumentParser:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    made.add_argument("--rate", type=float, default=5000.0, help="publications a second, each of which matches")
+    made.add_argument("--rate", type=float, default=5000.0, help="publications per second")
     made.add_argument("--seconds", type=float, default=8.0)
     made.add_argument("--warm-up-s", type=float, default=2.0)
     made.add_argument("--stored-rate", type=float, default=1000.0)
     made.add_argument("--stored-s", type=float, default=8.0)
-    made.add_argument("--folder", type=Path, default=None, help="where it writes; a temporary place by default")
+    made.add_argument("--folder", type=Path, default=None, help="output directory (default: a temporary one)")
     return made
 
 

@@ -50,14 +50,14 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     add = parser.add_argument
     add("--workload", choices=NAMES, default="geofence")
     add("--sizes", type=_size, nargs="+", default=list(map(parse_size, SIZES)), help="the first is the reference")
-    add("--subscriptions", type=_positive, nargs="+", default=[100_000], help="`sizes` in the JSON is of the last")
+    add("--subscriptions", type=_positive, nargs="+", default=[100_000], help="the JSON key `sizes` describes the last")
     add("--publishers", type=_positive, default=64, help="1 for one fast publisher")
     add("--subscribers", type=_positive, default=16, help="1 for one large subscriber")
     add("--method", choices=("projected", "processes"))
-    add("--share", type=float, help="of a core for each process; by default as much as the machine allows")
-    add("--rounds", type=_positive, default=5, help="after one to warm up")
-    add("--publications", type=_positive, default=16_384, help="in a projected round")
-    add("--seconds", type=float, default=4.0, help="of a round with processes")
+    add("--share", type=float, help="fraction of a core per process (default: as much as fits the machine)")
+    add("--rounds", type=_positive, default=5, help="measured rounds, after one warm-up round")
+    add("--publications", type=_positive, default=16_384, help="publications per round with --method projected")
+    add("--seconds", type=float, default=4.0, help="length of a round with --method processes")
     add("--frames", type=_positive, default=16, help=f"distinct frames, of {FRAME} publications each")
     add("--baseline", type=Path, metavar="DIR", help="another checkout to measure in the same run")
     add("--baseline-sizes", type=_size, nargs="+", help="by default the first of --sizes")
@@ -69,7 +69,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     if options.baseline is not None and not (options.baseline / "cluster" / "role.py").is_file():
         parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
     if options.share is not None and (not 0 < options.share <= 1 or options.method == "projected"):
-        parser.error("--share is above 0 and at most 1, and applies to --method processes")
+        parser.error("--share must be above 0 and at most 1, and applies to --method processes")
     if not 0 < options.seconds < float("inf"):
         parser.error("--seconds must be positive")
     if max(options.subscriptions) > options.subscribers << SUBSCRIPTION_BITS:

@@ -205,7 +205,7 @@ class Changing:
 
 
 def test_it_is_watched_until_it_has_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(autoscale_run, "LOOK_S", 0)
+    monkeypatch.setattr(autoscale_run, "POLL_S", 0)
     admin = Changing()
     watched = options("--after", "600", "--until-shrunk")
     asyncio.run(autoscale_run.watch(admin, watched, 1.0, {"matcher": 1}))  # type: ignore[arg-type]

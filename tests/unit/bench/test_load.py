@@ -135,9 +135,9 @@ def test_rounds_are_compared_by_their_medians_and_counted_together() -> None:
 def test_a_load_must_last_longer_than_it_takes_to_fill_the_queues() -> None:
     assert slow.load_s(options()) == 4.0
     assert slow.full_s(options(window=256, queue=512, rate=500.0)) == 1.536
-    with pytest.raises(SystemExit, match=r"a load lasts 2 s, and the slow ones' queues are full after 1.536 s: more"):
+    with pytest.raises(SystemExit, match=r"a load lasts 2 s, but the slow clients' queues fill only after 1.536 s"):
         slow.main(["--seconds", "12"])
-    with pytest.raises(SystemExit, match="--rounds, --window and --queue are at least 1"):
+    with pytest.raises(SystemExit, match="--rounds, --window and --queue must be at least 1"):
         slow.main(["--rounds", "0"])
 
 

@@ -260,7 +260,7 @@ def test_intervals_and_pauses_are_checked() -> None:
 
 def test_ways_begin_where_they_should_and_lead_everywhere() -> None:
     endpoints = ["kittiwake://h:1", "kittiwake://h:2", "kittiwake://h:3"]
-    assert recovery.ways(endpoints, 1) == "kittiwake://h:2,h:3,h:1"
+    assert recovery.failover_url(endpoints, 1) == "kittiwake://h:2,h:3,h:1"
 
 
 @pytest.mark.parametrize(

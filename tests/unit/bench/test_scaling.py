@@ -423,7 +423,7 @@ def test_what_is_wrong_when_all_clients_have_gone_is_said() -> None:
     status["recoveries"] = [{"replaced": ["matcher 0", "matcher 1"]}]
     status["recovery"] = {"replaced": ["matcher 0"]}
     members[0] = {"counters": {"subscriptions": 7}}
-    wrong = ["taken for dead: matcher 0, matcher 1", "taken for dead: matcher 0", "7 subscriptions are left"]
+    wrong = ["declared dead: matcher 0, matcher 1", "declared dead: matcher 0", "7 subscriptions are left"]
     assert afterwards(status) == wrong
 
 
