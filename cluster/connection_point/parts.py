@@ -39,7 +39,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
-from cluster.connection_point.subscribing.filter_judge import FilterJudge
+from cluster.connection_point.subscribing.filter_checker import FilterJudge
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_work import FilterWork

@@ -8,7 +8,7 @@ import struct
 import msgpack
 import pytest
 
-from cluster.connection_point.subscribing.filter_judge import ANSWERED_AT_ONCE
+from cluster.connection_point.subscribing.filter_checker import ANSWERED_AT_ONCE
 from cluster.errors import RefusedError
 from cluster.matcher.recent_attributes import ALL, HALF, PER_BATCH, RecentAttributes
 from cluster.testing import LocalCluster
