@@ -132,7 +132,7 @@ class ClientRequests:
             case frames.Define():
                 parts.condition_requests.define(connection, session, frame)
             case frames.CheckFit():
-                connection.allowance -= parts.filter_judge.judge(session, frame)
+                connection.allowance -= parts.filter_checker.check(session, frame)
             case frames.EmitState():
                 connection.allowance -= parts.folds.emit_state(session, frame)
             case frames.KeepIdentifiers() | frames.SetWill() | frames.PublishAgain():

@@ -258,7 +258,7 @@ class ConnectionPoint:
         parts.notification_writer.tick()
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
         self._turns.unpark()
-        parts.filter_judge.tick()
+        parts.filter_checker.tick()
         parts.folds.tick()
         parts.fold_moves.tick()
         parts.condition_requests.tick()
@@ -317,7 +317,7 @@ class ConnectionPoint:
             "in_flight": parts.publication_intake.outcomes.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.run_tokens.held),
-            "changes_underway": len(parts.changes.underway),
+            "changes_underway": len(parts.changes.in_flight),
             **parts.validity.gauges(),
             **parts.folds.gauges(),
         }

@@ -39,7 +39,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
-from cluster.connection_point.subscribing.filter_checker import FilterJudge
+from cluster.connection_point.subscribing.filter_checker import FilterChecker
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_work import FilterWork
@@ -214,7 +214,7 @@ class Parts:
         self.condition_requests = ConditionRequests(
             clock, membership, table, out, config, self.filter_work, self.filter_parsing, receive_permissions
         )
-        self.filter_judge = FilterJudge(clock, table, out)
+        self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config, membership, table, out, counters, watermarks, journal, validity, folds
         )

@@ -113,7 +113,7 @@ class PeerMessages:
                 if since >= view_changes.recovered:
                     parts.subscription_intake.changed(numbers)
             case SeenLately():
-                parts.filter_judge.receive_statistics(message)
+                parts.filter_checker.receive_statistics(message)
             case Relay(sender, _, content):
                 self._relayed(sender, content)
             case HomeFound(_, -1):
@@ -214,7 +214,7 @@ class PeerMessages:
         number = None if session is None else session.connection
         connection = None if number is None else self._table.connections.get(number)
         publisher = self._table.by_client_id.get(question.publisher)
-        underway = self._parts.changes.underway.__contains__
+        underway = self._parts.changes.in_flight.__contains__
         own_form = self._parts.receive_permissions.own_form
         return explained(
             question, self._recent, session, connection, publisher, underway, own_form, self._clock.time_us

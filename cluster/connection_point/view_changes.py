@@ -94,7 +94,7 @@ class ViewChanges:
         self._membership.recovering = True
         parts.resident_sessions.restart_mark_expiry()
         parts.forwarder.discard()
-        parts.changes.void()
+        parts.changes.abandon_replay()
         parts.barrier.former = None
         parts.client_departure.void()
         parts.publication_intake.start_recovery()

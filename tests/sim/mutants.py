@@ -273,7 +273,7 @@ def done_at_once(replace: Replace) -> None:
 
     def send_change(self: SubscriptionIntake, session: Any, request: int, number: int, normal_form: Any) -> None:
         original(self, session, request, number, normal_form)
-        self._changes.underway[self._changes._next].request = None
+        self._changes.in_flight[self._changes._next].request = None
         self._out.write(session, frames.Done(request))
 
     replace(SubscriptionIntake, "_send_change", send_change)
@@ -285,7 +285,7 @@ def update_in_two_steps(replace: Replace) -> None:
 
     def send_change(self: SubscriptionIntake, session: Any, request: int, number: int, normal_form: Any) -> None:
         if normal_form is not None:
-            gone = self._changes.note(0, None, None, subscription_id(session.key, number), None)
+            gone = self._changes.create(0, None, None, subscription_id(session.key, number), None)
             self._out.append(Send(session.access_point, ChangeSubscriptions([gone])))
         original(self, session, request, number, normal_form)
 

@@ -169,7 +169,7 @@ def confirmed_in_any_order(replace: Replace) -> None:
             if self.replay is not None:
                 self.replay.answered(number)
             self._removals.pop(number, None)
-            change = self.underway.pop(number, None)
+            change = self.in_flight.pop(number, None)
             if change is not None:
                 self._bytes -= change.size
                 found.append(change)

@@ -898,7 +898,8 @@ class World:
         for peer in self.assembly.connection_points():
             machine = self.connection_point(peer.slot)
             require(
-                not machine.parts.changes.underway, f"{len(machine.parts.changes.underway)} changes are left at {peer}"
+                not machine.parts.changes.in_flight,
+                f"{len(machine.parts.changes.in_flight)} changes are left at {peer}",
             )
             require(not machine.parts.table.touched and not machine.parts.forwarder, f"work is left at {peer}")
             require(

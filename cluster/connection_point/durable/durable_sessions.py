@@ -128,7 +128,9 @@ class DurableSessions:
         for session in unregistered:
             for held in list(session.subscriptions.held.values()):
                 number = held.subscription & SUBSCRIPTION_MASK
-                change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+                change = self._changes.create(
+                    session.key & SESSION_MASK, None, None, held.subscription, held.normal_form
+                )
                 session.subscriptions.held[number] = change
                 self._changes.send(session.access_point, [change])
         self._mqtt_sessions.serve()

@@ -180,5 +180,5 @@ class FoldMoves:
         if wanted and held is not None and held.normal_form is not None:
             folded.awaits_valid = True
             initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
-            if not self._membership.recovering and held.change not in self._changes.underway:
+            if not self._membership.recovering and held.change not in self._changes.in_flight:
                 self._validity.ask(folded.session.key & SESSION_MASK, initial)

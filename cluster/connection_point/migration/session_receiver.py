@@ -211,7 +211,7 @@ class SessionReceiver:
         arrival.portion = self._journal.present
         changes = []
         for own, held in sorted(durable.subscriptions.items()):
-            session.subscriptions.held[own] = self._changes.note(
+            session.subscriptions.held[own] = self._changes.create(
                 number, None, None, subscription_id(key, own), held.normal_form
             )
             changes.append(session.subscriptions.held[own])

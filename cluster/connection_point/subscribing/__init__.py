@@ -7,6 +7,6 @@ filter_task          tasks that parse and normalise filters
 filter_parsing       runs those tasks inline or in a worker process
 filter_work          rate-limits the CPU time for filters
 filter_quota         limits the total size of a user's filters
-filter_judge         checks a filter against recently published attributes
+filter_checker       checks a filter against recently published attributes
 context/             filters with context variables (`$name`)
 """

@@ -110,7 +110,7 @@ class Changes:
         self._out = out
         self._forwarder = forwarder
         self._next = first_number(incarnation)
-        self.underway: dict[int, PendingChange] = {}
+        self.in_flight: dict[int, PendingChange] = {}
         """The changes that the matchers have not confirmed, by change number."""
         self._order: dict[int, deque[int]] = {}
         """For each subscription, the numbers of its in-flight changes, ascending."""
@@ -129,19 +129,19 @@ class Changes:
     @property
     def full(self) -> bool:
         """Whether too many changes are unconfirmed, so that clients' subscription requests must wait."""
-        return len(self.underway) >= CHANGES_IN_FLIGHT or self._bytes >= CHANGE_BYTES_IN_FLIGHT
+        return len(self.in_flight) >= CHANGES_IN_FLIGHT or self._bytes >= CHANGE_BYTES_IN_FLIGHT
 
     @property
     def settled(self) -> bool:
         """Whether the matchers have confirmed all changes, including the removals for departed clients."""
-        return not self.underway and not self._left
+        return not self.in_flight and not self._left
 
     def number(self) -> int:
         """Allocate the next change number. Numbers keep increasing across restarts."""
         self._next += 1
         return self._next
 
-    def note(
+    def create(
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
         """Create a numbered change, and track it as in flight. `closed` is the subscription's number if the client
@@ -152,7 +152,7 @@ class Changes:
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
         former = None if owner is None else owner.subscriptions.held.get(subscription & SUBSCRIPTION_MASK)
         size = change.size + (0 if former is None else former.size)
-        self.underway[change.change] = PendingChange(session, request, closed, size, change)
+        self.in_flight[change.change] = PendingChange(session, request, closed, size, change)
         self._order.setdefault(subscription, deque()).append(change.change)
         self._bytes += size
         if owner is not None and owner.durable is not None:
@@ -165,7 +165,7 @@ class Changes:
         """
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
-            change = self.note(session.key & SESSION_MASK, None, None, change.subscription, normal_form)
+            change = self.create(session.key & SESSION_MASK, None, None, change.subscription, normal_form)
             session.subscriptions.held[number] = change
             session.queue.save_normal_form(number, normal_form)
             self.send(session.access_point, [change])
@@ -181,14 +181,14 @@ class Changes:
             if self.replay is not None:
                 self.replay.answered(number)
             self._removals.pop(number, None)
-            change = self.underway.get(number)
+            change = self.in_flight.get(number)
             if change is None:
                 continue  # duplicate confirmation of a change that a recovery resent
             self._early.add(number)
             order = self._order[change.message.subscription]
             while order and order[0] in self._early:
                 self._early.discard(order[0])
-                answered.append(self.underway.pop(order.popleft()))
+                answered.append(self.in_flight.pop(order.popleft()))
                 self._bytes -= answered[-1].size
             if not order:
                 del self._order[change.message.subscription]
@@ -199,7 +199,7 @@ class Changes:
         subscriptions = session.subscriptions
         for number, held in subscriptions.held.items() if subscriptions.shared_any else ():
             if held.member != group_member(session, number):
-                change = self.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+                change = self.create(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
                 subscriptions.held[number] = change
                 self.send(session.access_point, [change])
 
@@ -220,7 +220,7 @@ class Changes:
             held = subscriptions.popleft()
             if not subscriptions:
                 self._left.popleft()  # pop now, so that `settled` is true when the last removal is confirmed
-            change = self.note(key & SESSION_MASK, None, None, held.subscription, None)
+            change = self.create(key & SESSION_MASK, None, None, held.subscription, None)
             self._removals[change.change] = held.size
             size += held.size
             self.send(Peer(ACCESS_POINT, access_point_of(self._membership.view, key)), [change])
@@ -236,7 +236,7 @@ class Changes:
 
     # Recovery -----------------------------------------------------------------------------------------------------
 
-    def void(self) -> None:
+    def abandon_replay(self) -> None:
         """Abandon the previous recovery's retransmission, because a new recovery is starting."""
         self.replay = None
 
@@ -247,7 +247,7 @@ class Changes:
         for slot in view.access_points:
             self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))
         self._unsent = []
-        self.replay = ChangeReplay(self._to_rebuild(view, matchers, everything, list(self.underway.values())))
+        self.replay = ChangeReplay(self._to_rebuild(view, matchers, everything, list(self.in_flight.values())))
         self.send_again()
 
     def _to_rebuild(
@@ -256,7 +256,7 @@ class Changes:
         """Yield (access point, change) for each change that the recovery must resend."""
         for change in changes:
             number = change.message.change
-            if number in self.underway and number not in self._early and not self._superseded(change):
+            if number in self.in_flight and number not in self._early and not self._superseded(change):
                 key = client_key(self._membership.slot, change.session)
                 yield Peer(ACCESS_POINT, access_point_of(view, key)), change.message
         if not matchers and not everything:
@@ -294,7 +294,7 @@ class Changes:
 
     def outdated(self) -> list[int]:
         """Return the numbers of the in-flight changes that newer changes have superseded."""
-        return [number for number, change in self.underway.items() if self._superseded(change)]
+        return [number for number, change in self.in_flight.items() if self._superseded(change)]
 
     def send_unsent(self) -> None:
         """Send the changes that were made during a recovery, now that it is over."""

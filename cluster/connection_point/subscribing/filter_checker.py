@@ -29,7 +29,7 @@ ANSWERED_AT_ONCE = 20
 _decode = msgspec.msgpack.Decoder(Seen).decode
 
 
-class FilterJudge:
+class FilterChecker:
     """Checks subscriptions' filters against recently published attributes, to detect typos and type errors."""
 
     def __init__(self, clock: Clock, table: ClientTable, out: Output) -> None:
@@ -44,7 +44,7 @@ class FilterJudge:
         self._asked_ms: int | None = None
         """When the pending request for statistics was sent; None if there is none."""
 
-    def judge(self, session: Session, frame: frames.CheckFit) -> int:
+    def check(self, session: Session, frame: frames.CheckFit) -> int:
         """Handle a CheckFit request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
         if not session.permission.unrestricted_receive:
             reason = "only users who may receive everything can check a filter against recent publications"

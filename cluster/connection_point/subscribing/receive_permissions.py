@@ -209,7 +209,7 @@ class ReceivePermissions:
         follow_role(session, number)
         held = session.subscriptions.held[number]
         if held.member != group_member(session, number):
-            change = self._changes.note(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+            change = self._changes.create(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
             session.subscriptions.held[number] = change
             self._changes.send(session.access_point, [change])
             self._await(session, change.change)
@@ -241,7 +241,7 @@ class ReceivePermissions:
 
     def _await(self, session: Session, change: int) -> None:
         """Keep the session's guard in place until the matchers have confirmed this change."""
-        if change in self._changes.underway and self._in_flight.get(change) != (session, session.guard):
+        if change in self._changes.in_flight and self._in_flight.get(change) != (session, session.guard):
             self._in_flight[change] = session, session.guard
             if session.guard is not None:
                 session.guard.unanswered += 1

@@ -148,7 +148,7 @@ class SubscriptionIntake:
         conditions = self._public_conditions
         warning = session.permission.results.warning(decode_normal(normal_form), conditions)
         if warning:
-            self._changes.underway[session.subscriptions.held[number].change].warning = warning
+            self._changes.in_flight[session.subscriptions.held[number].change].warning = warning
             self._log.write(f"results withheld: client {session.client_id!r}", "", warning)
         return len(normal_form) // 10 + CONDITION_US * len(conditions)
 
@@ -247,18 +247,18 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
-        del subscriptions.held[frame.number]  # last, because `Changes.note` reads the filter's size from this entry
+        del subscriptions.held[frame.number]  # last, because `Changes.create` reads the filter's size from this entry
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
         closed = number if normal_form is None else None
         subscription = subscription_id(session.key, number)
-        change = self._changes.note(session.key & SESSION_MASK, request, closed, subscription, normal_form)
+        change = self._changes.create(session.key & SESSION_MASK, request, closed, subscription, normal_form)
         if normal_form is not None:
             self._client_names.name(session.key, session.client_id)
             session.subscriptions.held[number] = change
         else:
             session.subscriptions.closing[number] = change.change
-        asked = self._changes.underway[change.change]
+        asked = self._changes.in_flight[change.change]
         assert session.connection is not None, "a request needs a connection"
         asked.asked_us = self._table.connections[session.connection].now_us
         if session.durable is not None:
@@ -307,7 +307,7 @@ class SubscriptionIntake:
         for number, session in self._table.sessions.items():
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)
-                if not initial.asking and held is not None and held.change not in self._changes.underway:
+                if not initial.asking and held is not None and held.change not in self._changes.in_flight:
                     self._validity.ask(number, initial)
 
     def _done(self, session: Session, connection: int | None, done: frames.Done) -> None:

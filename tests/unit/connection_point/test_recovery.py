@@ -313,7 +313,7 @@ def test_of_a_subscription_that_is_open_no_more_nothing_is_set_again() -> None:
     assert edge.heard(client) == []
     resume(edge)
     assert edge.heard(client) == [frames.Done(1), frames.Done(2)], "in the order in which it has asked"
-    assert opened.change not in edge.machine.parts.changes.underway
+    assert opened.change not in edge.machine.parts.changes.in_flight
 
 
 @pytest.mark.parametrize("order", [*permutations(range(3))])
@@ -390,7 +390,7 @@ def test_a_rebuild_sends_what_is_there_when_its_turn_comes(monkeypatch: pytest.M
     assert {one.subscription for one in removals.changes} == {key << 20, key << 20 | 1}
     assert all(one.normal_form is None for one in removals.changes)
     answer(edge, *[one.change for one in removals.changes])
-    assert not edge.machine.parts.changes.underway
+    assert not edge.machine.parts.changes.in_flight
 
 
 def test_a_client_that_leaves_before_the_rebuild_is_removed_after_it() -> None:
@@ -436,7 +436,7 @@ def test_numbers_of_changes_are_above_those_of_any_incarnation_before() -> None:
     for incarnation in (1, 7):
         edge = Edge()
         edge.machine.__init__(0, incarnation, small_config())  # type: ignore[misc]
-        first = edge.machine.parts.changes.note(1, None, None, 5, b"f")
+        first = edge.machine.parts.changes.create(1, None, None, 5, b"f")
         assert first.change >> NUMBER_BITS == incarnation
 
 

@@ -36,7 +36,7 @@ class MatcherBarrier:
 
     def has_passed(self, barrier: int) -> bool:
         """Return whether the matchers have confirmed this barrier. Send it if no earlier barrier is pending."""
-        while self._changes and self._changes[-1] not in self._all_changes.underway:
+        while self._changes and self._changes[-1] not in self._all_changes.in_flight:
             self._changes.pop()
         if barrier > self._sent and not self._changes:
             self._send()
@@ -56,7 +56,7 @@ class MatcherBarrier:
             subscription_id(client_key(self._membership.slot, self._nobody), 0), views
         )
         for slot in access_points:
-            removals = [self._all_changes.note(self._nobody, None, None, one, None) for one in subscriptions]
+            removals = [self._all_changes.create(self._nobody, None, None, one, None) for one in subscriptions]
             self._changes += [one.change for one in removals]
             self._all_changes.send(Peer(ACCESS_POINT, slot), removals)
 

@@ -385,7 +385,7 @@ class ContextSwitching:
 
     def _unconfirmed(self, filters: ContextFilters) -> deque[int]:
         """Drop the confirmed changes from the front of `filters.changes`, and return the rest."""
-        while filters.changes and filters.changes[0] not in self._changes.underway:
+        while filters.changes and filters.changes[0] not in self._changes.in_flight:
             filters.changes.popleft()
         return filters.changes
 

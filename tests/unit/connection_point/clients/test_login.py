@@ -287,7 +287,7 @@ def test_nothing_is_kept_of_clients_that_are_gone() -> None:
     for name in ("connections", "sessions", "queued", "unacknowledged_bytes", "subscriptions", "held_runs"):
         assert gauges[name] == 0, name
     machine = edge.machine
-    assert not machine.parts.changes.underway
+    assert not machine.parts.changes.in_flight
     assert not machine.parts.table.by_client_id
     assert not machine.parts.connections._waiting
     assert not machine.parts.table.touched
