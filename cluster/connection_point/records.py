@@ -146,11 +146,10 @@ class ClientPublications:
     """The slow-start cap on the window, which grows with each accepted publication."""
     budget: PublishingBudget | None = None
     """The rate limiter for the user, or for this client's rejected publications; None if there is no limit."""
-    unacknowledged: list[tuple[Run, bytes, bytes]] = field(default_factory=list)
-    """The run, lengths and payload of each unacknowledged Publish frame, as forwarded to the access point."""
-    sizes: list[int] = field(default_factory=list)
-    """The payload size of each unacknowledged frame as the client sent it. `flight_bytes` is their sum."""
+    unacknowledged: list[tuple[Run, bytes, bytes, int]] = field(default_factory=list)
+    """The unacknowledged Publish frames; see `Taken` in `publishing/forwarder.py`."""
     flight_bytes: int = 0
+    """Their total payload size, as the client sent them."""
     refused: RefusedPublications = field(default_factory=RefusedPublications)
     kept_any: bool = False
     """The client has published with `valid_for`, so its acknowledgements may have to wait for the disk."""

@@ -200,8 +200,9 @@ class MqttConnection:
         if link.is_over:
             return True
         was_idle = self._is_idle
-        plain = was_idle and self._plain.read(data, link.version)
-        if plain and self._publishing.in_flight < link_limits.RECEIVE_MAXIMUM and self._publishing.publish(*plain):
+        publishing = self._publishing
+        plain = was_idle and publishing.in_flight < link_limits.RECEIVE_MAXIMUM and self._plain.read(data, link.version)
+        if plain and publishing.publish(plain[0], plain[1]):
             return False
         packets = self._reader.feed(data)
         for packet in packets:
@@ -356,9 +357,9 @@ class MqttConnection:
             return
         if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
             self._deferred.append(frame)
-        elif isinstance(frame, Notify):
+        elif type(frame) is Notify:  # hot, and a failing `isinstance` is slow for frames
             self._delivering.notify(frame)
-        elif isinstance(frame, Acknowledged):
+        elif type(frame) is Acknowledged:
             self._publishing.acknowledged(frame)
         elif isinstance(frame, NotifyValid):
             self._delivering.notify_valid(frame)

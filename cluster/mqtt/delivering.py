@@ -76,13 +76,13 @@ class Delivering:
             at += length
             first += count
 
-    def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: Sequence[int]) -> list[bytes]:
+    def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: tuple[int, ...]) -> Sequence[bytes]:
         """Encode the notifications that `plain_delivery.py` can handle. Return empty bytes for each of the others."""
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
             return [b""] * len(matches)
         if len(numbers) != len(matches):
             ends = zip(matches, accumulate(matches), strict=True)
-            numbers = [numbers[end - 1] if count == 1 else -1 for count, end in ends]
+            numbers = tuple(numbers[end - 1] if count == 1 else -1 for count, end in ends)
         return plain_packets(frame.payload, numbers, self._subscribing, self._link)
 
     def notify_valid(self, frame: NotifyValid) -> None:

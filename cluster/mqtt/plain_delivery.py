@@ -31,7 +31,7 @@ _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
 """Decodes only these four attributes. A plain publication has just the first two of them."""
 
-_FIRST_BYTES = {
+_FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
     (wants_qos, keeps_retain): {
         head: 0x30 | (retain and keeps_retain) for head, (qos, retain) in PLAIN_HEADS.items() if not (qos and wants_qos)
     }
@@ -47,11 +47,12 @@ _short_head = struct.Struct(">BBH").pack
 _long_head = struct.Struct(">BBBH").pack
 
 
-class _PacketForm(msgspec.Struct, gc=False):
+class _PacketForm(msgspec.Struct, frozen=True, gc=False):
     """The parts that are the same in all plain packets of one subscription."""
 
-    first_bytes: dict[str, int]
-    """An entry of _FIRST_BYTES; empty if the subscription cannot use plain packets."""
+    number: int
+    options: tuple[bool, bool] | None = None
+    """A key of _FIRST_BYTES; None if the subscription cannot use plain packets."""
     topic_filter: str = ""
     prefix: str = ""
     """Every topic with this prefix matches the topic filter."""
@@ -59,27 +60,36 @@ class _PacketForm(msgspec.Struct, gc=False):
     properties: bytes = b""
 
 
-def plain_packets(payload: bytes, numbers: Sequence[int], subscribing: Subscribing, link: MqttLink) -> list[bytes]:
+def plain_packets(
+    payload: bytes, numbers: tuple[int, ...], subscribing: Subscribing, link: MqttLink
+) -> Sequence[bytes]:
     """Return the encoded PUBLISH for each notification, or empty bytes if the notification is not plain.
 
     Args:
         payload: The concatenated publications.
         numbers: The matching subscription for each publication; -1 if there are several.
     """
+    forms = tuple([_form(number, subscribing, link.version) for number in set(numbers)])
+    return _packets(payload, numbers, forms, link.limit)
+
+
+@lru_cache(maxsize=8)
+def _packets(payload: bytes, numbers: tuple[int, ...], forms: tuple[_PacketForm, ...], limit: int) -> Sequence[bytes]:
+    """Encode the packets. The cache lets clients with the same subscriptions share them."""
     try:
         publications = decode(_parts, _array_head(_ARRAY, len(numbers)) + payload)
     except CodecError:
         return [b""] * len(numbers)
-    forms = {number: _form(number, subscribing, link.version) for number in set(numbers)}
-    longest = min(link.limit or PLAIN_BYTES, PLAIN_BYTES) - 3
+    by_number = {form.number: (form, _FIRST_BYTES.get(form.options, {})) for form in forms}
+    longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3
     packets = []
-    for parts, form in zip(publications, map(forms.__getitem__, numbers), strict=True):
+    for parts, (form, first_bytes) in zip(publications, map(by_number.__getitem__, numbers), strict=True):
         packet, text, topic = b"", parts.get(CONTENT), parts.get("topic")
         if (
             len(parts) == 2
             and type(text) is str
             and type(topic) is str
-            and (first := form.first_bytes.get(text[:2]))
+            and (first := first_bytes.get(text[:2]))
             and len(topic) <= _CACHED_TOPIC_LENGTH
             and (name := _encoded_topic(topic))
             and (topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
@@ -105,7 +115,7 @@ def _encoded_topic(topic: str) -> bytes:
 def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
     held = subscribing.by_number.get(number)
     if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
-        return _PacketForm({})
+        return _PacketForm(number)
     if held.plain_form is not None:
         return cast(_PacketForm, held.plain_form)
     properties = b"\0" if version == 5 else b""
@@ -113,6 +123,6 @@ def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
         properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
     topics = held.asked.topic_filter
     prefix = topics[:-1] if topics[-1] == "#" else "#"  # "#" is a prefix of no topic
-    first_bytes = _FIRST_BYTES[held.options.qos > 0, held.options.retain_as_published]
-    form = held.plain_form = _PacketForm(first_bytes, topics, prefix, held.asked.echo.encode(), properties)
+    options = held.options.qos > 0, held.options.retain_as_published
+    form = held.plain_form = _PacketForm(number, options, topics, prefix, held.asked.echo.encode(), properties)
     return form

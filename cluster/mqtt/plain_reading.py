@@ -1,6 +1,6 @@
 """A fast decoder for a socket read that contains exactly one typical PUBLISH.
 
-A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no retain flag, no properties and a short text
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no properties and a short, non-empty
 payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules handle all
 other reads, including malformed ones.
 """
@@ -13,14 +13,13 @@ from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
-from cluster.wire.content import CONTENT, PLAIN_HEADS
+from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
 
 PLAIN_PACKET_BYTES = 2048
 """Maximum size of a plain PUBLISH."""
 
-_HEADS = {0x30 | qos << 1: head for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2 and not retain}
-"""The prefix of the encoded content, by the first byte of a plain PUBLISH."""
-_QOS_1 = 0x32
+_HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}
+"""The prefix of the encoded content, the QoS and the retain flag, by the first byte of a plain PUBLISH."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -40,14 +39,15 @@ class PlainReader:
     def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
         """Return the packet and its encoded publication, or None if `data` is not exactly one plain PUBLISH."""
         try:
-            head, size, at = _HEADS[data[0]], data[1], 2
+            head, qos, retain = _HEADS[data[0]]
+            size, at = data[1], 2
             if size > 127:
                 size, at = size - 128 + (data[2] << 7), 3
             if not at + size == len(data) <= self._packet_bytes or data[at]:
                 return None
             begin = at + 2 + data[at + 1]
             topic, packet_id = self._topics[data[at + 2 : begin]], 0
-            if data[0] == _QOS_1:
+            if qos:
                 packet_id = data[begin] << 8 | data[begin + 1]
                 begin += 2
                 if not packet_id:
@@ -56,13 +56,16 @@ class PlainReader:
                 if data[begin]:
                     return None
                 begin += 1
-            payload = data[begin:]
-            content = head + payload.decode()
-        except (LookupError, UnicodeDecodeError):
+        except LookupError:
             return None
+        payload = data[begin:]
         if not payload or topic[0] == "$":
             return None
+        try:
+            content = head + payload.decode()
+        except UnicodeDecodeError:
+            content = payload_attributes(payload, qos, retain, 4 * self._packet_bytes)[CONTENT]
         packed = _encode({CONTENT: content, **self._payloads.attributes(topic, payload, 1)})
         if len(packed) > self._publication_bytes:
             return None
-        return PublishPacket(topic, payload, 1 if packet_id else 0, False, False, packet_id), packed
+        return PublishPacket(topic, payload, qos, retain, False, packet_id), packed

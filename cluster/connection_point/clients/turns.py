@@ -55,7 +55,6 @@ class Turns:
         self._out = out
         self._connections = connections
         self._client_requests = client_requests
-        self._handle = client_requests.handle
         self._changes = changes
         self._validity = validity
         self._behind: dict[int, Connection] = {}
@@ -96,7 +95,8 @@ class Turns:
                     break
                 if connection.session is None and (connection.awaits_login or number not in self._open):
                     break
-                if not self._handle(connection, decode_client_frame(frame) if isinstance(frame, bytes) else frame):
+                decoded = decode_client_frame(frame) if type(frame) is bytes else frame  # faster than `isinstance`
+                if not self._client_requests.handle(connection, decoded):  # type: ignore[arg-type]
                     connection.waits = True
                     break
                 connection.allowance -= FRAME_US

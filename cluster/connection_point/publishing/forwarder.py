@@ -15,8 +15,8 @@ MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
 """A message holds at most MESSAGE_CHANGES changes or about this many bytes. Either takes a matcher about 10 ms."""
 
-Taken = tuple[Run, bytes, bytes]
-"""The run, lengths and payload of one Publish frame."""
+Taken = tuple[Run, bytes, bytes, int]
+"""The run, lengths and payload of one Publish frame as forwarded, and the payload's size as the client sent it."""
 
 
 class Forwarder:
@@ -48,8 +48,8 @@ class Forwarder:
 
     def send_changes(self) -> None:
         """Flush all buffered subscription changes."""
-        for access_point in list(self._changes):
-            self._send_changes(access_point)
+        while self._changes:
+            self._send_changes(next(iter(self._changes)))
 
     def send_all(self) -> None:
         """Flush all buffers."""
@@ -66,10 +66,10 @@ class Forwarder:
         if gathered is None:
             return
         if len(gathered) == 1:
-            run, lengths, payload = gathered[0]
+            run, lengths, payload, _ = gathered[0]
             message = Publications([run], lengths, payload)
         else:
-            runs, all_lengths, payloads = zip(*gathered, strict=True)
+            runs, all_lengths, payloads, _ = zip(*gathered, strict=True)
             message = Publications(list(runs), b"".join(all_lengths), b"".join(payloads))
         self._out.append(Send(access_point, message))
 

@@ -123,7 +123,7 @@ class PublicationIntake:
     def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
         """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit."""
         publications, first = session.publications, frame.first_sequence
-        lengths, payload, keys, permission = frame.lengths, frame.payload, frame.keys, session.permission
+        lengths, payload = frame.lengths, frame.payload
         count, size = len(lengths) // 4, len(payload)
         if first != publications.next_sequence:
             self._start(session, first)
@@ -150,36 +150,41 @@ class PublicationIntake:
             settled if settled > oldest else oldest,
             can_wait,
         )
-        if not permission.unrestricted_publish:
+        if not session.permission.unrestricted_publish:
             published = partial(self.published, session)
             lengths, payload, refused = publications.refused.authorize(published, first, lengths, payload)
-            keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
             self._counters["refused_publish"] += refused
-        taken = (run, lengths, payload)
+        taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
-        publications.sizes.append(size)
-        self._recent.taken(session.client_id, first, last, now_us)
+        self._recent.accepted.append(run)
         self._counters["accepted"] += count
         session.traffic.published += count
         if frame.valid_for_ms:
-            publications.kept_any = True
-            payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
-            origin = session.client_id, session.instance, first
-            not_kept = self._validity.keep(
-                *origin,
-                now_us,
-                payloads,
-                frame.valid_for_ms,
-                keys,
-                _permits(session),
-                partial(_deny, session, session.instance),
-                permission.limits.valid_publications,
-            )
-            publications.not_kept += not_kept
-            self._counters["refused_valid"] += len(not_kept) if permission.user else 0
-            if frame.keys:
-                publications.claimed_in = self._claimed_in = self._validity.replacing.last
+            self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
+
+    def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
+        """Keep a frame's publications as valid. `payloads` have the user's role applied to them."""
+        publications, permission, keys = session.publications, session.permission, frame.keys
+        if not permission.unrestricted_publish:
+            keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
+        publications.kept_any = True
+        not_kept = self._validity.keep(
+            session.client_id,
+            session.instance,
+            frame.first_sequence,
+            now_us,
+            payloads,
+            frame.valid_for_ms,
+            keys,
+            _permits(session),
+            partial(_deny, session, session.instance),
+            permission.limits.valid_publications,
+        )
+        publications.not_kept += not_kept
+        self._counters["refused_valid"] += len(not_kept) if permission.user else 0
+        if keys:
+            publications.claimed_in = self._claimed_in = self._validity.replacing.last
 
     def _start(self, session: Session, first: int) -> None:
         """Set the sequence with which a connection starts. Raises Refusal if the connection has already published."""
@@ -236,17 +241,17 @@ class PublicationIntake:
                 continue
             own.acknowledged = upto
             total += count
-            if outcome[1] or outcome[2]:
+            hits, refused, repeated = outcome
+            if refused or repeated:
                 self.outcomes.record(count, outcome)
             else:
                 accepted += count
-                matched += outcome[0] if outcome[0] < count else count
-            if outcome[1] or own.standing != credit.best or not own.is_mqtt:
-                credit.acknowledged(session, count, outcome[1])
+                matched += hits if hits < count else count
+            if refused or own.standing != credit.best or not own.is_mqtt:
+                credit.acknowledged(session, count, refused)
             unacknowledged = own.unacknowledged
             while unacknowledged and (run := unacknowledged[0][0]).first_sequence + run.count <= upto + 1:
-                del unacknowledged[0]
-                size = own.sizes.pop(0)
+                size = unacknowledged.pop(0)[3]
                 own.flight_bytes -= size
                 own.unreported_bytes += size
                 credit.pool_bytes -= size
@@ -330,7 +335,6 @@ class PublicationIntake:
         self._deferred.pop(session.key, None)
         publications.next_sequence = None
         publications.unacknowledged.clear()
-        publications.sizes.clear()
         publications.refused = RefusedPublications()
         # The next connection may get an Acknowledged frame for credit before it publishes, and that frame would carry
         # these sequences.

@@ -138,12 +138,12 @@ class PublisherCredit:
 
     def take(self, session: Session, last: int, count: int, size: int) -> None:
         """Charge publications up to the sequence `last` to the client's credit. Raises Refusal if it is exceeded."""
-        flow, own = self._flow, session.publications
+        own = session.publications
         if last > own.credit_upto:
             raise Refusal("over_credit", f"publication {last}, the credit ends with {own.credit_upto}")
         # Enforce the configured byte window, since the granted one may have shrunk after the client used it.
-        if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > flow.publish_window_bytes:
-            raise Refusal("over_credit", f"more than {flow.publish_window_bytes} bytes are unacknowledged")
+        if own.unacknowledged and not own.is_mqtt and own.flight_bytes + size > self._flow.publish_window_bytes:
+            raise Refusal("over_credit", f"more than {self._flow.publish_window_bytes} bytes are unacknowledged")
         own.flight_bytes += size
         self.pool_bytes += size
         if own.budget is not None:

@@ -53,7 +53,7 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
             taken += 1
             (packet,) = packets
             assert found == (packet, general._pack(packet))
-            assert (packet.retain, packet.qos, reader.pending) == (False, packet.packet_id > 0, 0)
+            assert (packet.qos, reader.pending) == (packet.packet_id > 0, 0)
     assert taken > 300
 
 

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from cluster.connection_point.delivery.queue.outbox import Chunk
+from cluster.messages import Run
 from cluster.wire import columns
 
 BYTES = 8 << 20
@@ -60,8 +61,8 @@ class Recent:
         self._sent_bytes = 0
         self._dropped: deque[Kept] = deque()
         self._dropped_bytes = 0
-        # (publisher, first sequence, last sequence, time of acceptance)
-        self._taken: deque[tuple[str, int, int, int]] = deque(maxlen=FRAMES)
+        self.accepted: deque[Run] = deque(maxlen=FRAMES)
+        """The runs of the latest Publish frames. The intake appends them."""
         self._rejected: deque[tuple[str, int, str]] = deque(maxlen=FRAMES)
 
     @property
@@ -96,10 +97,6 @@ class Recent:
         """Return a callback for `DropLog.on_drop` that records the session's drops."""
         return Watcher(self, session)
 
-    def taken(self, publisher: str, first: int, last: int, now_us: int) -> None:
-        """Record when a Publish frame was accepted."""
-        self._taken.append((publisher, first, last, now_us))
-
     def rejected(self, publisher: str, rejected: list[tuple[int, str]]) -> None:
         """Record publications that the matchers have rejected, given as (sequence, reason)."""
         self._rejected.extend((publisher, sequence, reason) for sequence, reason in rejected[-FRAMES:])
@@ -128,9 +125,9 @@ class Recent:
 
     def taken_us(self, publisher: str, sequence: int) -> int | None:
         """Return when the publication was accepted here, in microseconds since 1970; None if not in the history."""
-        for name, first, last, now_us in reversed(self._taken):
-            if first <= sequence <= last and name == publisher:
-                return now_us
+        for run in reversed(self.accepted):
+            if run.publisher == publisher and run.first_sequence <= sequence <= run.last_sequence:
+                return run.time_us
         return None
 
     def rejection(self, publisher: str, sequence: int) -> str | None:

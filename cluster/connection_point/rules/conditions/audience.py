@@ -35,8 +35,8 @@ _NAME_BYTES = NAME_ATTRIBUTE.encode()
 
 
 def has_results(runs: list[tuple[str, int, int]]) -> bool:
-    for run in runs:  # noqa: SIM110  on every delivery's way, where `any` takes twice as long
-        if run[0].startswith(PUBLISHER_PREFIX):
+    for run in runs:  # noqa: SIM110  this loop is hot, and `any` and `startswith` are slow
+        if PUBLISHER_PREFIX in run[0] and run[0].startswith(PUBLISHER_PREFIX):
             return True
     return False
 

@@ -29,6 +29,7 @@ from cluster.messages import (
     OperatorRequest,
     Peer,
     Received,
+    Run,
     Send,
     SessionOpened,
     Tick,
@@ -110,7 +111,7 @@ def test_it_is_bounded_and_the_oldest_goes_first() -> None:
     assert [bool(recent.find(1, "p", sequence)) for sequence in (990, 991, 1000)] == [False, True, True]
     assert [bool(recent.find(1, "q", sequence)) for sequence in (990, 991, 1000)] == [False, True, True]
     for sequence in range(1, 2 * FRAMES):
-        recent.taken("p", sequence, sequence, sequence)
+        recent.accepted.append(Run("p", 1, 1, sequence, 1, sequence))
         recent.rejected("p", [(sequence, "bad")])
     assert recent.taken_us("p", FRAMES - 1) is None
     assert recent.taken_us("p", FRAMES) == FRAMES
@@ -120,8 +121,7 @@ def test_it_is_bounded_and_the_oldest_goes_first() -> None:
 
 def test_frames_taken_in_tell_when_and_whose() -> None:
     recent = Recent()
-    recent.taken("p", 1, 10, 100)
-    recent.taken("q", 5, 5, 200)
+    recent.accepted += [Run("p", 1, 1, 1, 10, 100), Run("q", 1, 2, 5, 1, 200)]
     assert [recent.taken_us("p", sequence) for sequence in (1, 10, 11)] == [100, 100, None]
     assert recent.taken_us("q", 5) == 200
 
