@@ -130,10 +130,10 @@ class ConnectionPoint:
         match event:
             case ClientBytes():
                 self._read((event,))
-            case ClientReads(reads):
-                self._read(reads)
-            case Received(peer, message):
-                self._peer_messages.take(peer, message)
+            case ClientReads():  # these are hot, and patterns with arguments are slow
+                self._read(event.reads)
+            case Received():
+                self._peer_messages.take(event.peer, event.message)
             case Drained():
                 self._end_round()
             case Tick(now_ms):

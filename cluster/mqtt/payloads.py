@@ -144,8 +144,10 @@ class PayloadReader:
             topic: A valid topic name.
             taken: The number of attributes that the caller will add, which count towards the limit.
         """
-        meaning = self.meaning(topic) if self._rules else _WITHOUT_RULE
-        capacity = self.attributes_max - len(meaning.attributes) - taken - 1
+        meaning, capacity = _WITHOUT_RULE, self.attributes_max - taken - 1
+        if self._rules:
+            meaning = self.meaning(topic)
+            capacity -= len(meaning.attributes)
         found = None if meaning.root else self._read_flat(payload, capacity)
         if found is None:
             found = self._read(payload, meaning, capacity)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Final, TypedDict, cast
+from typing import Final, TypedDict
 
 import msgspec
 
@@ -92,7 +92,7 @@ def _packets(payload: bytes, numbers: tuple[int, ...], forms: tuple[_PacketForm,
             and (first := first_bytes.get(text[:2]))
             and len(topic) <= _CACHED_TOPIC_LENGTH
             and (name := _encoded_topic(topic))
-            and (topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
+            and (not form.prefix or topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
         ):
             name = form.echo + name
             body = name + form.properties + text[2:].encode()
@@ -116,8 +116,9 @@ def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
     held = subscribing.by_number.get(number)
     if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
         return _PacketForm(number)
-    if held.plain_form is not None:
-        return cast(_PacketForm, held.plain_form)
+    form: _PacketForm | None = held.plain_form
+    if form is not None:
+        return form
     properties = b"\0" if version == 5 else b""
     if properties and held.identifier:
         properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)

@@ -136,29 +136,29 @@ class MqttPublishing:
         elif qos and self.in_flight >= RECEIVE_MAXIMUM and self._link.version == 5:
             raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, f"more than {RECEIVE_MAXIMUM} messages are in flight")
         data = data or self._pack(packet)
-        receipts = self.receipts if qos == 2 else None
-        if receipts is not None and (earlier := receipts.find(packet)) is not None:
+        if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
             self._repeat(packet, data, earlier, receipts)
             return True
         # The last publication may overshoot the byte window. So the connection point can see when the client is out of
         # credit without knowing the size of its next publication.
-        if self._next > self._window_upto or 0 < self._in_flight_bytes >= self._window_bytes:
+        sequence, in_flight_bytes = self._next, self._in_flight_bytes
+        if sequence > self._window_upto or (in_flight_bytes and in_flight_bytes >= self._window_bytes):
             self._packed = packet, data
             return False
-        if receipts is not None:
-            receipts.add(packet, self._next)
-            receipts.await_acknowledgement(packet)
+        if qos == 2 and self.receipts is not None:
+            self.receipts.add(packet, sequence)
+            self.receipts.await_acknowledgement(packet)
         valid_ms, keys, clearing = 0, _NO_KEYS, 0
         if packet.retain:
             valid_ms, key = _validity(packet)
             keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key))
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
-        self._link.to_broker.append(Publish(self._next, level, _pack_length(size), data, valid_ms, 0, keys))
+        self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
         if qos:
-            self._await_answer(packet, self._next, clearing)
-        self._next += 1
+            self._await_answer(packet, sequence, clearing)
+        self._next = sequence + 1
         self._sizes.append(size)
-        self._in_flight_bytes += size
+        self._in_flight_bytes = in_flight_bytes + size
         return True
 
     def _clear(self, key: str) -> int:

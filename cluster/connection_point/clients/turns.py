@@ -33,6 +33,8 @@ ROUND_US_MOST = 5000
 go first in the next round.
 """
 FRAME_US = 5
+REFILL_BELOW_US = TURN_US * 7 // 8
+"""A higher allowance is not refilled, so a device that sends single readings needs a refill only now and then."""
 
 
 class Turns:
@@ -109,7 +111,8 @@ class Turns:
             return
         if connection.session is None and number not in self._open:
             return
-        self._spent[number] = connection
+        if connection.allowance < REFILL_BELOW_US:
+            self._spent[number] = connection
         if handled < len(backlog):
             connection.backlog = backlog[handled:]
             if connection.waits and self._client_requests.waits_for_filter(connection):
@@ -159,7 +162,7 @@ class Turns:
 
     def has_more(self) -> bool:
         """Return whether any backlog could make progress in another round."""
-        return any(
+        return bool(self._behind) and any(
             connection.full_ms is None and not connection.waits and not connection.awaits_login
             for connection in self._behind.values()
         )

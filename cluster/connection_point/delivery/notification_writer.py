@@ -73,7 +73,7 @@ class NotificationWriter:
 
     def has_more(self) -> bool:
         """Return whether any session that was touched since the last `flush` has queued notifications."""
-        return any(session.queue.queued for session in self._table.touched.values())
+        return bool(self._table.touched) and any(session.queue.queued for session in self._table.touched.values())
 
     def flush(self) -> None:
         """Send the pending notifications and drop reports of every session that was touched in this round."""

@@ -53,8 +53,9 @@ class Forwarder:
 
     def send_all(self) -> None:
         """Flush all buffers."""
-        for access_point in [*self._changes, *self._publications]:
-            self.send(access_point)
+        self.send_changes()
+        while self._publications:
+            self._send_publications(next(iter(self._publications)))
 
     def discard(self) -> None:
         """Discard all buffers when a recovery starts."""
