@@ -148,10 +148,9 @@ class AccessPoint:
                     self._route(peer, changes)
             case Applied(connection_point, changes):
                 self._applied(peer.slot, connection_point, changes)
-            case Relay():
-                # Skip disconnected connection points. The sender retries its request.
-                receivers = [slot for slot in message.receivers if slot in self._linked]
-                self._out += [Send(Peer(CONNECTION_POINT, slot), message) for slot in receivers]
+            case Relay(receiver=slot):
+                if slot in self._linked:  # otherwise the sender retransmits it
+                    self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
             case Install(epoch):
                 self._view = view_of(message)
                 self._since = epoch

@@ -97,9 +97,9 @@ class ConnectionPoint:
             parts.payloads,
             parts.connections,
             self._turns,
-            ForwardedClients(parts.membership, parts.out, parts.connections, self._turns),
+            ForwardedClients(parts.membership, parts.channel, parts.connections, self._turns),
             SystemTopics(
-                parts.clock, parts.membership, parts.table, parts.out, self.gauges, config.mqtt.sys_interval_s
+                parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
         )
         self._totals = SessionTotals(parts.table.sessions)
@@ -175,7 +175,7 @@ class ConnectionPoint:
                 parts.validity.restore(memory, now_us)
             case _:
                 pass
-        if self._mqtt.pending or self._mqtt.forwarded.unsent:
+        if self._mqtt.pending:
             self._mqtt.flush()
             if type(event) is Drained and (parts.notification_writer.has_more() or self._turns.has_more()):
                 self._out.append(Again())  # the flush has freed credit or queued requests after the round ended
@@ -246,6 +246,7 @@ class ConnectionPoint:
             if not self._membership.recovering:
                 parts.resident_sessions.expire_marks(now_ms)
         self._clock.now_ms = now_ms
+        parts.channel.tick()
         parts.validity.tick(now_ms)
         parts.publication_intake.tick(former_ms)
         parts.authentication.tick()

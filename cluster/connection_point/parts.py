@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 from cluster.config import Config
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
@@ -69,7 +70,8 @@ class Parts:
         clock = self.clock = Clock()
         membership = self.membership = Membership(slot)
         table = self.table = ClientTable()
-        out = self.out = Output(membership, table)
+        out = self.out = Output(table)
+        channel = self.channel = PeerChannel(incarnation, clock, membership, out)
         counters = self.counters = new_counters()
         gate = self.gate = Gate(key)
         watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
@@ -89,7 +91,7 @@ class Parts:
 
         # From clients to access points.
         self.payloads = payload_reader(config)
-        validity = self.validity = Validity(slot, incarnation, config, out.relay, journal)
+        validity = self.validity = Validity(slot, incarnation, config, channel.send, journal)
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
             config,
@@ -137,7 +139,15 @@ class Parts:
             clock, membership, table, out, gate, FilterQuotas(), config, changes, durable_sessions, folds
         )
         self.session_sender = SessionSender(
-            clock, membership, table, out, watermarks, incarnation, resident_sessions, connections, durable_sessions.end
+            clock,
+            membership,
+            table,
+            channel,
+            watermarks,
+            incarnation,
+            resident_sessions,
+            connections,
+            durable_sessions.end,
         )
         departure.with_sessions(self.session_sender)
         self.session_receiver = SessionReceiver(
@@ -145,6 +155,7 @@ class Parts:
             membership,
             table,
             out,
+            channel,
             client_names,
             resident_sessions,
             sessions,
@@ -220,7 +231,7 @@ class Parts:
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
         self.notification_intake = NotificationIntake(clock, table, counters, watermarks, journal, run_tokens, folds)
-        self.fold_moves = FoldMoves(clock, membership, table, out, resumption, changes, validity)
+        self.fold_moves = FoldMoves(membership, table, channel, resumption, changes, validity)
         self.notification_writer = NotificationWriter(
             config,
             clock,

@@ -16,18 +16,14 @@ from cluster.messages import (
     CONNECTION_POINT,
     Abort,
     AboutClient,
-    AboutFigures,
     AboutHandover,
-    AboutSession,
-    AboutValid,
+    AboutMetrics,
     Acknowledge,
-    AskBrokerFigures,
+    AskBrokerMetrics,
     BringSession,
-    BrokerFigures,
+    BrokerMetrics,
     Changed,
     ClientBegan,
-    ClientSaid,
-    ClientTold,
     Commit,
     ConditionAnswer,
     Definitions,
@@ -38,6 +34,7 @@ from cluster.messages import (
     Explain,
     Explained,
     FoldsTaken,
+    FromClient,
     HandFolds,
     HandSession,
     HomeFound,
@@ -52,6 +49,7 @@ from cluster.messages import (
     Rebuild,
     Recover,
     Relay,
+    Relayed,
     Resume,
     Retire,
     SeenLately,
@@ -60,6 +58,7 @@ from cluster.messages import (
     ServeClients,
     SessionTaken,
     StartCondition,
+    ToClient,
     Users,
     slot_of,
 )
@@ -79,7 +78,7 @@ class PeerMessages:
         view_changes: ViewChanges,
         conditions: RunningConditions,
         retire: Callable[[int], None],
-        forwarded: Callable[[int, AboutClient | AboutFigures], None],
+        forwarded: Callable[[int, AboutClient | AboutMetrics], None],
     ) -> None:
         self._parts = parts
         self._clock = parts.clock
@@ -102,7 +101,7 @@ class PeerMessages:
             and isinstance(message, Prepare | Commit | Abort)
         ):
             # The coordinator changes the view, so the recovery is over: Resume was lost as an earlier incarnation died.
-            view_changes.resume(self._membership.view.epoch)
+            self._resume(self._membership.view.epoch)
         match message:
             case Deliver():
                 parts.notification_intake.deliver(peer.slot, message)
@@ -114,8 +113,9 @@ class PeerMessages:
                     parts.subscription_intake.changed(numbers)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
-            case Relay(sender, _, content):
-                self._relayed(sender, content)
+            case Relay():
+                for sender, content in parts.channel.receive(message):
+                    self._relayed(sender, content)
             case HomeFound(_, -1):
                 parts.session_receiver.home_known(message)
             case HomeFound():
@@ -146,7 +146,7 @@ class PeerMessages:
             case Rebuild():
                 view_changes.rebuild(message)
             case Resume(epoch):
-                view_changes.resume(epoch)
+                self._resume(epoch)
             case MoveClients(addresses, number):
                 parts.client_departure.move_clients(addresses, number)
             case Serve():
@@ -189,11 +189,16 @@ class PeerMessages:
         if connection is not None and connection.backlog:
             self._turns.work(connection)
 
-    def _relayed(self, sender: int, content: AboutValid | AboutSession | AboutClient | AboutFigures) -> None:
+    def _resume(self, epoch: int) -> None:
+        self._view_changes.resume(epoch)
+        for sender, content in self._parts.channel.resume():
+            self._relayed(sender, content)
+
+    def _relayed(self, sender: int, content: Relayed) -> None:
         """Take what another connection point says."""
         parts = self._parts
         match content:
-            case ClientSaid() | ClientTold() | AskBrokerFigures() | BrokerFigures():
+            case FromClient() | ToClient() | AskBrokerMetrics() | BrokerMetrics():
                 self._forwarded(sender, content)
             case HandFolds():
                 parts.fold_moves.receive(sender, content)

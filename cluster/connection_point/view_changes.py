@@ -45,10 +45,12 @@ class ViewChanges:
         self._membership.view = view
         self._view_changed()
         self._rebind(view)
+        self._parts.channel.view_changed()
 
     def prepare(self, view: View) -> None:
         """Record the next view, which takes effect on Commit."""
         self._membership.next = view
+        self._parts.channel.view_changed()
         self._view_changed()
         self._parts.client_departure.view_change()
 
@@ -102,6 +104,7 @@ class ViewChanges:
         parts.validity.silence()
         self._view_changed()
         self._rebind(view)
+        self._parts.channel.view_changed()
         if self._membership.slot not in view.connection_points:
             self._out.append(Flush())
 

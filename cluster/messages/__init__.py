@@ -7,7 +7,7 @@
     relay                the envelope for the next four, which travel between connection points
     valid                queries for retained (valid) publications
     forwarded            frames of a client whose durable session is at another connection point
-    broker_figures       per-connection-point statistics for MQTT's $SYS topics
+    broker_metrics       per-connection-point statistics for MQTT's $SYS topics
     handover             migration of durable sessions and rule state
     matched              the records that exit points write to the matched output
     membership, reports  joining and leaving; heartbeats and metrics
@@ -40,7 +40,7 @@ from __future__ import annotations
 
 from cluster.messages.attributes import AskSeen, AttributeMessage, SeenLately
 from cluster.messages.base import Message
-from cluster.messages.broker_figures import AboutFigures, AskBrokerFigures, BrokerFigures
+from cluster.messages.broker_metrics import AboutMetrics, AskBrokerMetrics, BrokerMetrics
 from cluster.messages.conditions import (
     ConditionAnswer,
     ConditionMessage,
@@ -79,7 +79,7 @@ from cluster.messages.events import (
     Stored,
     Tick,
 )
-from cluster.messages.forwarded import AboutClient, ClientSaid, ClientTold
+from cluster.messages.forwarded import AboutClient, FromClient, ToClient
 from cluster.messages.handover import (
     AboutHandover,
     AboutSession,
@@ -178,7 +178,7 @@ from cluster.messages.publications import (
     Run,
 )
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
-from cluster.messages.relay import Relay
+from cluster.messages.relay import Relay, Relayed
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
     ClientBegan,
@@ -273,8 +273,8 @@ __all__ = [
     "SUBSCRIPTION_MASK",
     "Abort",
     "AboutClient",
-    "AboutFigures",
     "AboutHandover",
+    "AboutMetrics",
     "AboutSession",
     "AboutValid",
     "Acknowledge",
@@ -285,7 +285,7 @@ __all__ = [
     "AppendOutput",
     "Applied",
     "ApplyChanges",
-    "AskBrokerFigures",
+    "AskBrokerMetrics",
     "AskSeen",
     "Authenticate",
     "Authenticated",
@@ -293,7 +293,7 @@ __all__ = [
     "Begin",
     "BringSession",
     "Broadcast",
-    "BrokerFigures",
+    "BrokerMetrics",
     "ChangeSubscriptions",
     "Changed",
     "ClientBegan",
@@ -304,8 +304,6 @@ __all__ = [
     "ClientFull",
     "ClientKey",
     "ClientReads",
-    "ClientSaid",
-    "ClientTold",
     "ClientsMoved",
     "CloseClient",
     "Commit",
@@ -344,6 +342,7 @@ __all__ = [
     "FoldsTaken",
     "FoundKeys",
     "FoundValid",
+    "FromClient",
     "Gone",
     "GroupCopy",
     "GroupMember",
@@ -400,6 +399,7 @@ __all__ = [
     "Received",
     "Recover",
     "Relay",
+    "Relayed",
     "Renew",
     "ReplaceValid",
     "ReplacedValid",
@@ -435,6 +435,7 @@ __all__ = [
     "TakeValid",
     "TakenValid",
     "Tick",
+    "ToClient",
     "Users",
     "UsersInForce",
     "ValidPublication",

@@ -1,7 +1,6 @@
 """Messages with which a departing connection point migrates its durable sessions to other connection points.
 
-A session is sent in numbered chunks. Each chunk travels in a Relay and is retransmitted until AboutHandover
-acknowledges it. For non-durable sessions, only the rule state is migrated. See `connection_point/migration/`.
+For non-durable sessions, only the rule state is migrated. See `connection_point/migration/`.
 """
 
 from __future__ import annotations
@@ -19,9 +18,6 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     """Whether the sender has stopped accepting notifications for the session."""
     after: int
     """The position after which the receiver numbers new notifications."""
-    place: int
-    """The index of this chunk, from 0."""
-    last: bool
     subscriptions: list[tuple[int, str, str, bytes]]
     """(number, filter, policy, normal form) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
@@ -29,38 +25,35 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
 
 
 class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
-    """Step 2 of a session migration: the stored data. After the last chunk, the receiver owns the session."""
+    """Step 2 of a session migration: the stored data. Once it is on disk, the receiver owns the session."""
 
     handover: int
     client_id: str
-    place: int
-    last: bool
     state: bytes
-    """With `deliveries`, in the on-disk format. Both are set only in the first chunk."""
+    """With `deliveries`, in the on-disk format."""
     deliveries: bytes
     entries: bytes
     """Unacknowledged notifications, encoded as (position, on-disk entry)."""
     marks: list[tuple[str, int, int]]
     """(publisher, instance, sequence) of the last publication that the session accepted from each publisher."""
     folds: bytes = b""
-    """A chunk of the serialised rule state."""
+    """The serialised rule state."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):
-    """The receiver's reply to a chunk of a session migration."""
+    """The receiver's reply to BringSession or HandSession."""
 
     handover: int
     client_id: str
     word: str
     """The status of the migration.
 
-    next     send chunk number `place`
+    busy     the receiver cannot decide yet, so repeat BringSession later
     held     the matchers have the subscriptions, so HandSession can follow
     taken    the receiver now owns the session
     refused  the receiver is also departing, so try another connection point
     unknown  the receiver has no record of this attempt, so restart with BringSession
     """
-    place: int
 
 
 class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=10, gc=False):
@@ -71,25 +64,19 @@ class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
 
 
 class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
-    """A chunk of a migrating client's rule state, sent from the session with key `former` to the session
-    `successor`.
-    """
+    """A migrating client's rule state, sent from the session with key `former` to the session `successor`."""
 
     former: int
     successor: int
     client_id: str
     instance: int
-    offset: int
-    size: int
-    """The size of the whole state in bytes."""
-    piece: bytes
+    state: bytes
 
 
 class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
-    """The reply to HandFolds, with the number of bytes received so far, or None if no session is expecting them."""
+    """The reply to HandFolds, also sent if no session expects the state."""
 
     former: int
-    size: int | None
 
 
 AboutSession = HandFolds | FoldsTaken | BringSession | HandSession | AboutHandover | KeepSession

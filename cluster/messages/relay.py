@@ -1,20 +1,29 @@
-"""The envelope for messages between connection points, which have no direct lanes to each other."""
+"""The envelope for messages between connection points. `connection_point/channel.py` describes the protocol."""
 
 from __future__ import annotations
 
 from cluster.messages.base import Message
-from cluster.messages.broker_figures import AboutFigures
+from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutSession
 from cluster.messages.valid import AboutValid
 
+Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics
+
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
-    """A message that an access point forwards from the connection point in slot `sender` to those in `receivers`.
-
-    The access point skips receivers to which it has no lane.
-    """
+    """A segment that an access point forwards from the connection point in slot `sender` to the one in `receiver`."""
 
     sender: int
-    receivers: list[int]
-    content: AboutValid | AboutSession | AboutClient | AboutFigures
+    sender_incarnation: int
+    receiver: int
+    receiver_incarnation: int
+    is_bulk: bool
+    """Which of the two streams the segment belongs to."""
+    acknowledged: int
+    """The number of segments that the sender has received in the opposite direction."""
+    number: int
+    data: bytes
+    """Part of an encoded `Relayed` message. Empty if the segment is only an acknowledgement."""
+    is_last: bool
+    """Whether the segment completes its message."""

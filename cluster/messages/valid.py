@@ -1,7 +1,6 @@
 """Queries and replies between connection points about valid publications, which are retained with a time to live.
 
-They travel in a Relay. A query is retransmitted until its reply arrives, so both can be duplicated. The field `query`
-is an id that the reply echoes.
+The field `query` is an id that the reply echoes. A query is repeated under a new id after a recovery or view change.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from msgspec import structs
+
 from cluster.client.core.requests import Requests
 from cluster.client.core.served import ServedInContext
 from cluster.connection_point.migration.session_receiver import SessionReceiver
@@ -60,7 +62,7 @@ def context_not_restored(replace: Replace) -> None:
 @mutant("a durable session moves without its context", seeds=40, scenario="context_moves")
 def context_left_at_the_former_home(replace: Replace) -> None:
     original = SessionReceiver._open
-    replace(SessionReceiver, "_open", lambda self, client_id, arrival, context: original(self, client_id, arrival, {}))
+    replace(SessionReceiver, "_open", lambda self, slot, one: original(self, slot, structs.replace(one, context={})))
 
 
 @mutant("a change of context brings nothing that is valid", seeds=40, scenario="context")

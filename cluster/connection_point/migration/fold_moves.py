@@ -15,28 +15,22 @@ The client decides the last step because it alone knows whether it has got all t
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 
 import msgspec
 
-from cluster.connection_point.migration.session_sender import ASK_AGAIN_MS, PIECE_BYTES
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
 from cluster.connection_point.rules.session_rules import Sequences
-from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
-from cluster.messages import ClientKey, FoldsTaken, HandFolds, Relay, slot_of
+from cluster.messages import ClientKey, FoldsTaken, HandFolds, slot_of
 from cluster.messages.ids import SESSION_MASK
-
-ATTEMPTS = 5
-"""How often one piece is sent before the state is given up."""
 
 
 class _MovedRules(msgspec.Struct, array_like=True):
@@ -50,42 +44,27 @@ class _MovedRules(msgspec.Struct, array_like=True):
 _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 
-@dataclass(slots=True)
-class _StateUnderway:
-    """The state of a session's rules on its way to the client's next connection point, in pieces.
-
-    offset: where the current piece begins in `state`. attempts, sent_ms: how often it was sent, and when last.
-    """
-
-    session: Session
-    successor: ClientKey
-    state: bytes
-    offset: int = 0
-    attempts: int = 0
-    sent_ms: int = 0
-
-
 class FoldMoves:
     """Both ends of such moves. _underway: by the key of the session that leaves."""
 
     def __init__(
         self,
-        clock: Clock,
         membership: Membership,
         table: ClientTable,
-        out: Output,
+        channel: PeerChannel,
         resumption: FoldResumption,
         changes: Changes,
         validity: Validity,
     ) -> None:
-        self._clock = clock
         self._membership = membership
         self._table = table
-        self._out = out
+        self._channel = channel
         self._resumption = resumption
         self._changes = changes
         self._validity = validity
-        self._underway: dict[int, _StateUnderway] = {}
+        self._in_flight: dict[int, tuple[Session, int]] = {}
+        """By session key: the sessions whose state is being sent, each with the receiver's slot."""
+        channel.on_restart.append(self._abandon)
 
     # At the connection point that leaves -----------------------------------------------------------------------------
 
@@ -100,63 +79,47 @@ class FoldMoves:
         rules = session.rules
         if session.folds and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
-            folds = {number: folded.moved() for number, folded in session.folds.items()}
-            state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds))
-            self._underway[session.key] = _StateUnderway(session, ClientKey(rules.successor), state)
-            self._send(self._underway[session.key])
-        return session.key not in self._underway
+            slot = slot_of(ClientKey(rules.successor))
+            if self._is_member(slot):
+                folds = {number: folded.moved() for number, folded in session.folds.items()}
+                state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds))
+                self._in_flight[session.key] = session, slot
+                message = HandFolds(session.key, rules.successor, session.client_id, session.instance, state)
+                self._channel.send(slot, message)
+        return session.key not in self._in_flight
 
-    def _send(self, underway: _StateUnderway) -> None:
-        session, offset = underway.session, underway.offset
-        if self._membership.recovering or self._membership.view is None:
-            return
-        slot = slot_of(underway.successor)
-        if underway.attempts == ATTEMPTS or slot not in self._membership.view.connection_points:
-            self._finish(session)
-            return
-        underway.attempts += 1
-        underway.sent_ms = self._clock.now_ms
-        piece, size = underway.state[offset : offset + PIECE_BYTES], len(underway.state)
-        message = HandFolds(session.key, underway.successor, session.client_id, session.instance, offset, size, piece)
-        self._out.relay(Relay(self._membership.slot, [slot], message))
-
-    def taken(self, answer: FoldsTaken) -> None:
-        """Send the next piece, or let the client go."""
-        underway = self._underway.get(answer.former)
-        if underway is None:
-            return
-        if answer.size is None or answer.size >= len(underway.state):
-            self._finish(underway.session)
-        elif answer.size > underway.offset:
-            underway.offset, underway.attempts = answer.size, 0
-            self._send(underway)
-
-    def _finish(self, session: Session) -> None:
-        del self._underway[session.key]
-        if self._table.sessions.get(session.key & SESSION_MASK) is session:
-            self._table.touched[session.key & SESSION_MASK] = session
+    def taken(self, reply: FoldsTaken) -> None:
+        """Let the client be disconnected, now that its rule state has arrived."""
+        if reply.former in self._in_flight:
+            self._finish(reply.former)
 
     def tick(self) -> None:
-        """Send again what is not answered."""
-        for underway in list(self._underway.values()):
-            if self._clock.now_ms - underway.sent_ms >= ASK_AGAIN_MS:
-                self._send(underway)
+        """Stop waiting for receivers that have left the cluster."""
+        for slot in {slot for _, slot in self._in_flight.values() if not self._is_member(slot)}:
+            self._abandon(slot)
+
+    def _is_member(self, slot: int) -> bool:
+        return self._membership.view is not None and slot in self._membership.view.connection_points
+
+    def _abandon(self, slot: int) -> None:
+        for key in [key for key, (_, receiver) in self._in_flight.items() if receiver == slot]:
+            self._finish(key)
+
+    def _finish(self, key: int) -> None:
+        session, _ = self._in_flight.pop(key)
+        if self._table.sessions.get(key & SESSION_MASK) is session:
+            self._table.touched[key & SESSION_MASK] = session
 
     # At the new connection point -------------------------------------------------------------------------------------
 
     def receive(self, sender: int, message: HandFolds) -> None:
         """Keep a piece for the client's new session, and say how much of the state is here."""
         session = self._table.by_client_id.get(message.client_id)
-        size = None
         if session is not None and (session.key, session.instance) == (message.successor, message.instance):
             coming = session.rules.coming
-            if coming is not None and coming.former in (None, message.former):
-                coming.former, coming.size = message.former, message.size
-                if message.offset == len(coming.state):
-                    coming.state += message.piece
-                size = len(coming.state)
-        if not self._membership.recovering and self._membership.view is not None:
-            self._out.relay(Relay(self._membership.slot, [sender], FoldsTaken(message.former, size)))
+            if coming is not None and coming.state is None:
+                coming.state = message.state
+        self._channel.send(sender, FoldsTaken(message.former))
 
     def move_over(self, session: Session, *, is_whole: bool) -> None:
         """Let the rules of a client that has moved here go on. is_whole: it has got all that the former ones told."""
@@ -165,7 +128,7 @@ class FoldMoves:
         if coming is None:
             return
         states: dict[int, MovedFold] = {}
-        if is_whole and len(coming.state) == coming.size:
+        if is_whole and coming.state is not None:
             moved = _moved_rules(coming.state)
             if moved.receives == rules.receives:
                 states, rules.taken_before = moved.folds, moved.marks

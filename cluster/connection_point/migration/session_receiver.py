@@ -18,11 +18,12 @@ in that case the session has moved elsewhere or ended, and the copy here is disc
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
 import msgspec
 
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
@@ -38,7 +39,6 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.connection_point.valid.validity import Validity
-from cluster.language.context import Context
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -49,14 +49,13 @@ from cluster.messages import (
     HomeFound,
     KeepSession,
     Peer,
-    Relay,
     Send,
     client_key,
     subscription_id,
 )
 from cluster.view.routing import access_point_of
 
-TELL_AGAIN_MS = 1_000
+NOTIFY_AGAIN_MS = 1_000
 
 _entries_decoder = msgspec.msgpack.Decoder(list[tuple[int, StoredNotification]])
 
@@ -73,16 +72,16 @@ class ArrivingSession:
 
     source: int
     handover: int
-    after: int
-    place: int = 0
-    subscriptions: dict[int, HeldSubscription] = field(default_factory=dict)
-    session: Session | None = None
-    portion: int = 0
+    session: Session
+    batch: int = 0
+    """The journal batch that persists the session."""
     held: bool = False
+    """Whether the matchers have the subscriptions, and the source has been notified."""
     frozen: bool = False
-    told_ms: int = 0
-    handed: list[HandSession] = field(default_factory=list)
+    """Whether the source has stopped accepting notifications, so that the migration must complete."""
+    is_refused: bool = False
     finishing: bool = False
+    """Whether the stored data has arrived and is being written."""
 
 
 class SessionReceiver:
@@ -99,6 +98,7 @@ class SessionReceiver:
         membership: Membership,
         table: ClientTable,
         out: Output,
+        channel: PeerChannel,
         client_names: ClientNames,
         resident_sessions: ResidentSessions,
         sessions: Sessions,
@@ -114,6 +114,8 @@ class SessionReceiver:
         self._membership = membership
         self._table = table
         self._out = out
+        self._channel = channel
+        channel.on_restart.append(self._repeat_held)
         self._client_names = client_names
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
@@ -125,14 +127,13 @@ class SessionReceiver:
         self._validity = validity
         self._arrivals: dict[str, ArrivingSession] = {}
         self._taken: dict[str, tuple[int, int]] = {}
-        self._told_ms = 0
+        self._notified_ms = 0
 
     def restore(self) -> None:
         """Go on with the sessions that an earlier incarnation had opened."""
         for durable in self._resident_sessions.arriving:
             assert durable.arriving is not None, "at home"
-            arrival = self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, durable.after())
-            arrival.session = self._table.sessions[durable.number]
+            self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
 
     def received(self, sender: int, content: BringSession | HandSession | KeepSession) -> None:
         """Take a message of the former home."""
@@ -144,21 +145,22 @@ class SessionReceiver:
             case KeepSession(handover, client_id):
                 arrival = self._arrivals.get(client_id)
                 if arrival is not None and arrival.handover == handover and not arrival.finishing:
-                    self._forget(client_id, arrival)
+                    self._discard(client_id, arrival)
 
-    def _answer(self, slot: int, handover: int, client_id: str, word: str, place: int = 0) -> None:
-        if not self._membership.recovering and self._membership.view is not None:
-            self._out.relay(Relay(self._membership.slot, [slot], AboutHandover(handover, client_id, word, place)))
+    def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
+        self._channel.send(slot, AboutHandover(handover, client_id, word))
 
     def _is_home(self, sender: int, handover: int, client_id: str) -> bool:
-        """Tell whether this is the session's home already; if so, the sender hears it once the coordinator knows."""
-        durable = self._resident_sessions.find(client_id)
-        if durable is None:
+        """Reply and return True if this connection point already has all of the session's data."""
+        durable, arrival = self._resident_sessions.find(client_id), self._arrivals.get(client_id)
+        if durable is None and (arrival is None or not arrival.finishing):
             return False
-        if durable.frozen_to is not None:
-            return True  # it has come from here, which this one does not know yet, and is to come back; asked again
+        if durable is None or durable.frozen_to is not None:
+            # The data is still being written, or the session is coming back before its departure has been confirmed.
+            self._answer(sender, handover, client_id, "busy")
+            return True
         self._taken[client_id] = sender, handover
-        self._tell_coordinator()
+        self._notify_coordinator()
         return True
 
     def _bring(self, sender: int, message: BringSession) -> None:
@@ -166,49 +168,38 @@ class SessionReceiver:
         if self._is_home(sender, message.handover, client_id):
             return
         arrival = self._arrivals.get(client_id)
-        if arrival is not None and arrival.finishing:
-            return
         if arrival is not None and arrival.handover != message.handover:
-            if arrival.session is not None and message.frozen and arrival.source == sender:
+            if message.frozen and arrival.source == sender:
                 # Another incarnation of a home that takes nothing any more: what is here is the only copy.
                 durable = arrival.session.as_durable
                 arrival.handover = message.handover
                 durable.arriving = sender, message.handover
                 self._journal.changed(durable)
-                arrival.handed = []
             else:
-                self._forget(client_id, arrival)
+                self._discard(client_id, arrival)
                 arrival = None
         if arrival is None:
             if self._client_departure.takes_none and not message.frozen:
                 self._answer(sender, message.handover, client_id, "refused")
                 return
-            arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, message.after)
+            arrival = self._open(sender, message)
         arrival.frozen = arrival.frozen or message.frozen
-        if arrival.session is not None:
-            if arrival.held:
-                self._tell_held(client_id, arrival)
-            return
-        if message.place == arrival.place:
-            arrival.place += 1
-            for number, filter, policy, normal_form in message.subscriptions:
-                arrival.subscriptions[number] = HeldSubscription(filter, policy, normal_form)
-            if message.last:
-                self._open(client_id, arrival, message.context)
-                return
-        self._answer(sender, arrival.handover, client_id, "next", arrival.place)
+        if arrival.held:
+            self._report_held(client_id, arrival)
 
-    def _open(self, client_id: str, arrival: ArrivingSession, context: Context) -> None:
+    def _open(self, sender: int, message: BringSession) -> ArrivingSession:
+        client_id = message.client_id
         assert self._membership.view is not None, "a session before a view"
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
-        durable.context.update(context)
-        durable.arrive(arrival.after, arrival.source, arrival.handover, arrival.subscriptions)
+        durable.context.update(message.context)
+        subscriptions = {own: HeldSubscription(text, policy, form) for own, text, policy, form in message.subscriptions}
+        durable.arrive(message.after, sender, message.handover, subscriptions)
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
-        session = arrival.session = self._durable_sessions.detached(durable, access_point)
+        session = self._durable_sessions.detached(durable, access_point)
         self._fold_resumption.open_held(session)
-        arrival.portion = self._journal.present
+        arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session, self._journal.present)
         changes = []
         for own, held in sorted(durable.subscriptions.items()):
             session.subscriptions.held[own] = self._changes.create(
@@ -219,11 +210,11 @@ class SessionReceiver:
             self._client_names.name(key, client_id)
             self._changes.send(session.access_point, changes)
         self._receive_permissions.apply_to_offline(session)
+        return arrival
 
-    def _forget(self, client_id: str, arrival: ArrivingSession) -> None:
+    def _discard(self, client_id: str, arrival: ArrivingSession) -> None:
         del self._arrivals[client_id]
-        if arrival.session is not None:
-            self._durable_sessions.discard(arrival.session)
+        self._durable_sessions.discard(arrival.session)
 
     # What is owed ------------------------------------------------------------------------------------------------
 
@@ -232,30 +223,14 @@ class SessionReceiver:
         if self._is_home(sender, message.handover, client_id):
             return
         arrival = self._arrivals.get(client_id)
-        if arrival is None or arrival.handover != message.handover or arrival.session is None:
+        if arrival is None or arrival.handover != message.handover:
             self._answer(sender, message.handover, client_id, "unknown")
             return
-        if arrival.finishing:
-            return
-        if message.place == len(arrival.handed):
-            arrival.handed.append(message)
-            if message.last:
-                self._finish(client_id, arrival)
-                return
-        self._answer(sender, arrival.handover, client_id, "next", len(arrival.handed))
-
-    def _finish(self, client_id: str, arrival: ArrivingSession) -> None:
-        session, pieces = arrival.session, arrival.handed
-        assert session is not None, "handed over before it was opened"
-        durable = session.as_durable
+        session, durable = arrival.session, arrival.session.as_durable
         arrival.finishing = True
-        entries = [entry for piece in pieces if piece.entries for entry in _entries_decoder.decode(piece.entries)]
-        marks = [mark for piece in pieces for mark in piece.marks]
-        durable.take_over(pieces[0].state, pieces[0].deliveries, entries, marks)
+        durable.take_over(message.state, message.deliveries, _entries_decoder.decode(message.entries), message.marks)
         if session.folds:
-            states = b"".join(piece.folds for piece in pieces)
-            self._fold_resumption.take_over(session, states, {mark[:2]: mark[2] for mark in marks})
-        arrival.handed = []
+            self._fold_resumption.take_over(session, message.folds, {mark[:2]: mark[2] for mark in message.marks})
         self._journal.then(partial(self._is_here, client_id, arrival, durable))
 
     def _is_here(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
@@ -269,10 +244,10 @@ class SessionReceiver:
                     self._validity.ask(durable.number, initial)  # the matchers have it here
         durable.is_known_here = False
         self._taken[client_id] = arrival.source, arrival.handover
-        self._tell_coordinator()
+        self._notify_coordinator()
 
-    def _tell_coordinator(self) -> None:
-        self._told_ms = self._clock.now_ms
+    def _notify_coordinator(self) -> None:
+        self._notified_ms = self._clock.now_ms
         for client_id in self._taken:
             self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
@@ -291,17 +266,25 @@ class SessionReceiver:
         """Tell former homes of the sessions whose subscriptions are on disk here and held by the matchers."""
         for client_id, arrival in self._arrivals.items():
             session = arrival.session
-            if session is None or arrival.held or self._membership.recovering or not session.subscriptions.in_force:
+            if arrival.held or self._membership.recovering or not session.subscriptions.in_force:
                 continue
-            if self._journal.has(arrival.portion) and not self._durable_sessions.awaits(session):
+            if self._journal.has(arrival.batch) and not self._durable_sessions.awaits(session):
                 arrival.held = True
-                self._tell_held(client_id, arrival)
+                self._report_held(client_id, arrival)
 
-    def _tell_held(self, client_id: str, arrival: ArrivingSession) -> None:
-        arrival.told_ms = self._clock.now_ms
-        # A connection point that is to leave itself refuses, unless the former home can't take the move back any more.
-        word = "refused" if self._client_departure.takes_none and not arrival.frozen else "held"
-        self._answer(arrival.source, arrival.handover, client_id, word)
+    def _report_held(self, client_id: str, arrival: ArrivingSession) -> None:
+        arrival.is_refused = self._must_refuse(arrival)
+        self._answer(arrival.source, arrival.handover, client_id, "refused" if arrival.is_refused else "held")
+
+    def _must_refuse(self, arrival: ArrivingSession) -> bool:
+        """Return whether this connection point is leaving too, and the source can still cancel the migration."""
+        return self._client_departure.takes_none and not (arrival.frozen or arrival.finishing)
+
+    def _repeat_held(self, slot: int) -> None:
+        """Report the held sessions to a restarted source, which continues or cancels each migration."""
+        for client_id, arrival in self._arrivals.items():
+            if arrival.source == slot and arrival.held and not arrival.finishing:
+                self._report_held(client_id, arrival)
 
     def tick(self, now_ms: int) -> None:
         """Send again what may have been lost, and discard the sessions whose former home has left."""
@@ -310,8 +293,8 @@ class SessionReceiver:
             return
         for client_id, arrival in list(self._arrivals.items()):
             if arrival.source not in view.connection_points and not arrival.finishing:
-                self._forget(client_id, arrival)
-            elif arrival.held and not arrival.handed and now_ms - arrival.told_ms >= TELL_AGAIN_MS:
-                self._tell_held(client_id, arrival)
-        if self._taken and now_ms - self._told_ms >= TELL_AGAIN_MS:
-            self._tell_coordinator()
+                self._discard(client_id, arrival)
+            elif arrival.held and not arrival.is_refused and self._must_refuse(arrival):
+                self._report_held(client_id, arrival)  # otherwise two leavers could wait for each other
+        if self._taken and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
+            self._notify_coordinator()

@@ -28,25 +28,21 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
-from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import moved_folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession, Relay
+from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession
 from cluster.messages.ids import first_number
 from cluster.wire.frames import Bye
 from cluster.wire.sequences import Watermarks
 
-ASK_AGAIN_MS = 1_000
-PIECE_BYTES = 32 << 10
-"""In one message, as far as its last part does not go over it."""
-ENTRY_BYTES = 100
-"""What a part of a piece takes beside its texts, about."""
+RETRY_MS = 1_000
+"""The pause before another attempt when no connection point can accept a session."""
 
 
 @dataclass(slots=True)
@@ -61,9 +57,8 @@ class DepartingSession:
     handover: int
     receiver: int | None = None
     refused: set[int] = field(default_factory=set)
-    pieces: list[BringSession | HandSession] = field(default_factory=list)
-    place: int = 0
-    asked_ms: int = 0
+    retry_ms: int | None = 0
+    """When to send BringSession; None while the receiver's reply is awaited."""
     held: bool = False
 
 
@@ -79,7 +74,7 @@ class SessionSender:
         clock: Clock,
         membership: Membership,
         table: ClientTable,
-        out: Output,
+        channel: PeerChannel,
         watermarks: Watermarks,
         incarnation: int,
         resident_sessions: ResidentSessions,
@@ -89,7 +84,7 @@ class SessionSender:
         self._clock = clock
         self._membership = membership
         self._table = table
-        self._out = out
+        self._channel = channel
         self._watermarks = watermarks
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
@@ -102,6 +97,7 @@ class SessionSender:
         self._freezes = False
         self.frozen = False
         self._marks = Watermarks(0)
+        channel.on_restart.append(self._start_over)
 
     @property
     def forgotten(self) -> bool:
@@ -152,20 +148,20 @@ class SessionSender:
             return
         hands, self._hands = self._hands, {}
         for hand in hands.values():
-            self._tell_to_keep(hand)
+            self._cancel(hand)
         self._flushes = False
 
     def ended(self, session: Session) -> None:
         """Take note that a session has ended here."""
         hand = self._hands.pop(session.client_id, None)
         if hand is not None and not self._freezes:
-            self._tell_to_keep(hand)
+            self._cancel(hand)
         if not self._hands:
             self._freezes = self.frozen = self._flushes = False
 
-    def _tell_to_keep(self, hand: DepartingSession) -> None:
+    def _cancel(self, hand: DepartingSession) -> None:
         if hand.receiver is not None:
-            self._tell(hand.receiver, KeepSession(hand.handover, hand.session.client_id))
+            self._channel.send(hand.receiver, KeepSession(hand.handover, hand.session.client_id))
 
     def _add(self, session: Session) -> DepartingSession:
         self._next += 1
@@ -184,67 +180,31 @@ class SessionSender:
             able = [slot for slot in others if slot not in hand.refused]
             if not able:
                 hand.refused.clear()  # asked again in a while: others are to come, or some of these will stay after all
-                hand.asked_ms = self._clock.now_ms
+                hand.retry_ms = self._clock.now_ms + RETRY_MS
                 return
             hand.receiver = able[durable.number % len(able)]
-        portions: list[list[tuple[int, str, str, bytes]]] = [[]]
-        size = 0
-        for number, held in sorted(durable.subscriptions.items()):
-            portions[-1].append((number, *held))
-            size += len(held.filter) + len(held.normal_form) + ENTRY_BYTES
-            if size > PIECE_BYTES:
-                portions.append([])
-                size = 0
-        after, last = durable.after(), len(portions) - 1
-        hand.pieces = [
-            BringSession(
-                hand.handover,
-                durable.client_id,
-                self.frozen,
-                after,
-                place,
-                place == last,
-                portion,
-                context=dict(durable.context),
-            )
-            for place, portion in enumerate(portions)
-        ]
-        hand.held = False
-        self._say(hand, 0)
+        subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
+        hand.held, hand.retry_ms = False, None
+        message = BringSession(
+            hand.handover, durable.client_id, self.frozen, durable.after(), subscriptions, dict(durable.context)
+        )
+        self._channel.send(hand.receiver, message)
 
     def _hand(self, hand: DepartingSession) -> None:
-        """Send everything that the session has to its new home."""
+        """Send the session's stored data to its new home."""
+        assert hand.receiver is not None, "a frozen session without a receiver"
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
-        name, keep = durable.client_id, hand.handover
-        pieces = [HandSession(keep, name, 0, False, state, deliveries, b"", [])]
-        portion: list[tuple[int, StoredNotification]] = []
-        size = 0
-        for place, entry in enumerate(entries, 1):
-            portion.append(entry)
-            size += len(entry[1].payload) + len(entry[1].numbers) + ENTRY_BYTES
-            if size > PIECE_BYTES or place == len(entries):
-                encoded = msgspec.msgpack.encode(portion)
-                pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", encoded, []))
-                portion, size = [], 0
-        marks = self._marks if durable.marks is None else durable.marks
-        flat = [(*origin, upto) for origin, upto in marks.items()]
-        most = PIECE_BYTES // ENTRY_BYTES
-        for begin in range(0, len(flat), most):
-            pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", flat[begin : begin + most]))
-        folds = moved_folds(hand.session)
-        for begin in range(0, len(folds), PIECE_BYTES):
-            piece = folds[begin : begin + PIECE_BYTES]
-            pieces.append(HandSession(keep, name, len(pieces), False, b"", b"", b"", [], piece))
-        pieces[-1] = msgspec.structs.replace(pieces[-1], last=True)
-        hand.pieces = [*pieces]
-        self._say(hand, 0)
+        marks = [(*origin, upto) for origin, upto in (self._marks if durable.marks is None else durable.marks).items()]
+        encoded, folds = msgspec.msgpack.encode(entries), moved_folds(hand.session)
+        message = HandSession(hand.handover, durable.client_id, state, deliveries, encoded, marks, folds)
+        self._channel.send(hand.receiver, message)
 
-    def _say(self, hand: DepartingSession, place: int) -> None:
-        hand.place = place
-        hand.asked_ms = self._clock.now_ms
-        if hand.receiver is not None and place < len(hand.pieces):
-            self._tell(hand.receiver, hand.pieces[place])
+    def _start_over(self, slot: int) -> None:
+        """Repeat the migrations to a connection point that has been restarted."""
+        for hand in self._hands.values():
+            if hand.receiver == slot and (self.frozen or not hand.held):
+                hand.retry_ms = 0
 
     def _give_up(self, hand: DepartingSession) -> None:
         """Give up the attempt with this new home; the next `_bring` chooses another one."""
@@ -252,28 +212,24 @@ class SessionSender:
         hand.handover = self._next
         hand.receiver = None
 
-    def _tell(self, slot: int, content: BringSession | HandSession | KeepSession) -> None:
-        if not self._membership.recovering and self._membership.view is not None:
-            self._out.relay(Relay(self._membership.slot, [slot], content))
-
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Take the new home's answer; one to a former attempt is told to forget the session."""
         hand = self._hands.get(answer.client_id)
         if hand is None or hand.handover != answer.handover:
             if answer.word in ("held", "refused") and not (hand is not None and self._freezes):
-                self._tell(sender, KeepSession(answer.handover, answer.client_id))
+                self._channel.send(sender, KeepSession(answer.handover, answer.client_id))
             return
         if sender != hand.receiver:
             return
         match answer.word:
-            case "next" if answer.place != hand.place:
-                self._say(hand, answer.place)  # or, after a crash of the other one, back to the first
+            case "busy":
+                hand.retry_ms = self._clock.now_ms + RETRY_MS
             case "held" if not hand.held:
-                hand.held = True
+                hand.held, hand.retry_ms = True, None
                 if self.frozen:
                     self._hand(hand)
             case "refused" if not self._freezes:
-                self._tell_to_keep(hand)
+                self._cancel(hand)
                 hand.refused.add(sender)
                 self._give_up(hand)
                 self._bring(hand)
@@ -326,11 +282,8 @@ class SessionSender:
         if self._membership.recovering or self._membership.view is None:
             return
         for hand in list(self._hands.values()):
-            if now_ms - hand.asked_ms < ASK_AGAIN_MS:
-                continue
             if not self._freezes and hand.receiver not in (None, *self._membership.view.connection_points):
-                self._give_up(hand)  # it was about to leave, has, and its refusal was lost
-            if not hand.pieces or (self.frozen and not hand.held) or hand.receiver is None:
+                self._give_up(hand)  # the receiver has left the cluster
                 self._bring(hand)
-            elif not hand.held or self.frozen:
-                self._say(hand, hand.place)
+            elif hand.retry_ms is not None and now_ms >= hand.retry_ms:
+                self._bring(hand)

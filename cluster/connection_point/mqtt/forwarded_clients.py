@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import ClientEndpoint
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
-from cluster.messages import CONNECTION_POINT, AboutClient, ClientSaid, ClientTold, Peer, Relay
+from cluster.messages import CONNECTION_POINT, FromClient, Peer, ToClient
 from cluster.wire.frames import ClientFrame, ServerFrame
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -25,59 +25,55 @@ _decode_server_frames = msgspec.msgpack.Decoder(list[ServerFrame]).decode
 class ForwardedClients:
     """Sends the messages of both ends, and accepts the clients that other connection points forward to this one."""
 
-    def __init__(self, membership: Membership, out: Output, connections: Connections, turns: Turns) -> None:
+    def __init__(self, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns) -> None:
         self._membership = membership
-        self._out = out
+        self.channel = channel
         self._connections = connections
         self._turns = turns
         self._last_number = 0
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
-        self.unsent: list[tuple[int, AboutClient]] = []
-        """Messages with their destination slots. They are held back during a recovery."""
+        channel.on_restart.append(self._disconnect_all)
 
-    def flush(self) -> None:
-        """Send the buffered messages, unless a recovery is in progress."""
-        if not self._membership.recovering and self._membership.view is not None:
-            for slot, content in self.unsent:
-                self._out.relay(Relay(self._membership.slot, [slot], content))
-            self.unsent.clear()
+    def _disconnect_all(self, slot: int) -> None:
+        for key in [key for key in self.endpoints if key[0] == slot]:
+            self._turns.disconnected(self.endpoints.pop(key).connection)
 
     def incarnation(self, slot: int) -> int:
         """Return the incarnation of a connection point, or 0 if it is not in the view."""
         member = None if self._membership.view is None else self._membership.view.member(Peer(CONNECTION_POINT, slot))
         return 0 if member is None else member.incarnation
 
-    def received(self, sender: int, message: ClientSaid) -> None:
+    def received(self, sender: int, message: FromClient) -> None:
         """Handle frames that another connection point has forwarded for one of its clients."""
         key = sender, message.client
+        if message.identity is not None:
+            self._last_number -= 1
+            self.endpoints[key] = ForwardedEndpoint(self, self._connections, self._last_number, key, message.identity)
+            self._connections.accept(self.endpoints[key].connection)
         endpoint = self.endpoints.get(key)
         if endpoint is None:
-            if message.place:
-                return  # the connection has already ended here
-            self._last_number -= 1
-            endpoint = self.endpoints[key] = ForwardedEndpoint(self, self._connections, self._last_number, key, message)
-            self._connections.accept(endpoint.connection)
-        if message.place == endpoint.received:
-            endpoint.received += 1
-            self._turns.submit(endpoint.connection, _decode_client_frames(message.data))
-            if not message.ended:
-                return
+            return  # the connection has already ended here
+        self._turns.submit(endpoint.connection, _decode_client_frames(message.data))
+        if message.ended:
             self.endpoints.pop(key, None)
-        endpoint.close()
-        self._turns.disconnected(endpoint.connection)
+            self._turns.disconnected(endpoint.connection)
 
 
 class ForwardedEndpoint(ClientEndpoint):
     """The home's end of a forwarded client."""
 
     def __init__(
-        self, owner: ForwardedClients, connections: Connections, number: int, key: tuple[int, int], first: ClientSaid
+        self,
+        owner: ForwardedClients,
+        connections: Connections,
+        number: int,
+        key: tuple[int, int],
+        identity: tuple[str, str],
     ) -> None:
         self._owner = owner
         self._key = key
-        self._sent = self.received = 0
-        self.connection = connections.new(number, self, first.address, first.certificate_name)
+        self.connection = connections.new(number, self, *identity)
         self.connection.is_mqtt = True
 
     def send(self, frame: ServerFrame) -> None:
@@ -90,8 +86,7 @@ class ForwardedEndpoint(ClientEndpoint):
     def _relay(self, frames: list[ServerFrame], *, ended: bool) -> None:
         if self._owner.endpoints.get(self._key) is self:
             slot, number = self._key
-            self._owner.unsent.append((slot, ClientTold(number, self._sent, _encode(frames), ended)))
-            self._sent += 1
+            self._owner.channel.send(slot, ToClient(number, _encode(frames), ended))
 
 
 class HomeChannel:
@@ -102,22 +97,16 @@ class HomeChannel:
         self._connection = connection
         self._slot = slot
         self._incarnation = owner.incarnation(slot)
-        self._sent = self._received = 0
         self._heard_ms = now_ms
 
-    def send(self, frames: list[ClientFrame], *, ended: bool = False) -> None:
+    def send(self, frames: list[ClientFrame], *, opens: bool = False, ended: bool = False) -> None:
         """Forward the client's frames to its home."""
         connection = self._connection
-        identity = ("", "") if self._sent else (connection.address, connection.certificate_name)
-        message = ClientSaid(connection.number, self._sent, _encode(frames), ended, *identity)
-        self._owner.unsent.append((self._slot, message))
-        self._sent += 1
+        identity = (connection.address, connection.certificate_name) if opens else None
+        self._owner.channel.send(self._slot, FromClient(connection.number, _encode(frames), ended, identity))
 
-    def receive(self, message: ClientTold, now_ms: int) -> list[ServerFrame] | None:
-        """Return the frames in a message from the home, or None if an earlier message was lost."""
-        if message.place != self._received:
-            return None
-        self._received += 1
+    def receive(self, message: ToClient, now_ms: int) -> list[ServerFrame]:
+        """Return the frames in a message from the home."""
         self._heard_ms = now_ms
         return _decode_server_frames(message.data)
 

@@ -20,14 +20,14 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import (
     AboutClient,
-    AboutFigures,
+    AboutMetrics,
     ClientConnected,
-    ClientSaid,
-    ClientTold,
     CloseClient,
+    FromClient,
     PauseClient,
     ResumeClient,
     SendClient,
+    ToClient,
 )
 from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import MqttSettings
@@ -100,8 +100,6 @@ class MqttClients:
                 if number in self.clients:
                     self._sweep.wake(number)
                     endpoint.flush()
-        if self.forwarded.unsent:
-            self.forwarded.flush()
 
     def tick(self, now_ms: int, elapsed_ms: int) -> None:
         """Run the timers of the endpoints whose turn it is."""
@@ -112,11 +110,11 @@ class MqttClients:
             if endpoint.tick(now_ms):
                 self._sweep.rest(endpoint.connection.number)
 
-    def relayed(self, sender: int, content: AboutClient | AboutFigures) -> None:
+    def relayed(self, sender: int, content: AboutClient | AboutMetrics) -> None:
         """Handle a message from another connection point about a forwarded client or the `$SYS` metrics."""
-        if isinstance(content, ClientSaid):
+        if isinstance(content, FromClient):
             self.forwarded.received(sender, content)
-        elif not isinstance(content, ClientTold):
+        elif not isinstance(content, ToClient):
             self.system_topics.received(sender, content)
         elif (endpoint := self.clients.get(content.client)) is not None and endpoint.connection.home == sender:
             endpoint.received_from_home(content)
@@ -176,7 +174,7 @@ class MqttEndpoint(SocketEndpoint):
             self._close_socket()
             return
         self._home = HomeChannel(owner.forwarded, self.connection, home, owner.clock.now_ms)
-        self._home.send([hello])
+        self._home.send([hello], opens=True)
         self.set_paused(False)
 
     def set_paused(self, paused: bool) -> None:
@@ -192,13 +190,12 @@ class MqttEndpoint(SocketEndpoint):
     def discards_durable_session(self) -> bool:
         return not self._protocol.is_persistent
 
-    def received_from_home(self, message: ClientTold) -> None:
+    def received_from_home(self, message: ToClient) -> None:
         """Handle the frames that the home has sent for this client."""
         assert self._home is not None, "a message for a client that is not forwarded"
-        frames = self._home.receive(message, self._owner.clock.now_ms)
-        for frame in frames or ():
+        for frame in self._home.receive(message, self._owner.clock.now_ms):
             self._translate(frame)
-        if frames is None or message.ended:
+        if message.ended:
             self._translate(Bye("unavailable", "the link to the connection point with this session was interrupted"))
             self._sent_goodbye = True
 

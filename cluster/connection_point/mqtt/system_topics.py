@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
 
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import AboutFigures, AskBrokerFigures, BrokerFigures, Relay
+from cluster.messages import AboutMetrics, AskBrokerMetrics, BrokerMetrics
 from cluster.mqtt.topics import BROKER_TOPICS
 
 ASK_AGAIN_MS = 1000
@@ -35,14 +35,14 @@ class SystemTopics:
         clock: Clock,
         membership: Membership,
         table: ClientTable,
-        out: Output,
+        channel: PeerChannel,
         gauges: Callable[[], dict[str, int]],
         interval_s: int,
     ) -> None:
         self._clock = clock
         self._membership = membership
         self._table = table
-        self._out = out
+        self._channel = channel
         self._gauges = gauges
         self._interval_ms = 1000 * interval_s
         self.bytes_received = self.bytes_sent = 0
@@ -62,20 +62,18 @@ class SystemTopics:
             and not self._membership.recovering
         ):
             self._asked_ms, self._answers = self._clock.now_ms, {}
-            self._out.relay(
-                Relay(self._membership.slot, list(self._membership.view.connection_points), AskBrokerFigures())
-            )
+            for slot in self._membership.view.connection_points:
+                self._channel.send(slot, AskBrokerMetrics())
         # Keep serving the old values during the next request, so that every client's tick finds some.
         return self._values if self._values and self._clock.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
 
-    def received(self, sender: int, content: AboutFigures) -> None:
+    def received(self, sender: int, content: AboutMetrics) -> None:
         """Reply to a request for metrics, or record a reply."""
-        if self._membership.view is None or self._membership.recovering:
-            return
-        if isinstance(content, AskBrokerFigures):
-            self._out.relay(Relay(self._membership.slot, [sender], BrokerFigures(self._own())))
+        assert self._membership.view is not None, "a message before the first view"
+        if isinstance(content, AskBrokerMetrics):
+            self._channel.send(sender, BrokerMetrics(self._own()))
         elif self._asked_ms is not None:
-            self._answers[sender] = content.figures
+            self._answers[sender] = content.values
             if self._answers.keys() >= set(self._membership.view.connection_points):
                 self._add_up()
 
@@ -101,9 +99,9 @@ class SystemTopics:
 
     def _add_up(self) -> None:
         sums: Counter[str] = Counter()
-        for figures in self._answers.values():
-            sums.update(figures)
-        uptime_s = max(figures["uptime"] for figures in self._answers.values())
+        for answer in self._answers.values():
+            sums.update(answer)
+        uptime_s = max(answer["uptime"] for answer in self._answers.values())
         named = self._values.get(BROKER_TOPICS + "version") or f"kittiwake version {version('kittiwake')}"
         values: dict[str, int | str] = {"version": named, **sums, "uptime": f"{uptime_s} seconds"}
         self._values = {BROKER_TOPICS + name: value for name, value in values.items()}

@@ -16,13 +16,9 @@ REMEMBERED_MS = 120_000
 
 @dataclass(slots=True)
 class ComingState:
-    """Rule state that is being received in pieces during a migration."""
+    """The rule state that a migrating client's previous connection point sends, once it has arrived."""
 
-    former: int | None = None
-    """The sending session; None until the first piece arrives."""
-    size: int | None = None
-    """The total size in bytes; None until the first piece arrives."""
-    state: bytearray = field(default_factory=bytearray)
+    state: bytes | None = None
 
 
 @dataclass(slots=True)

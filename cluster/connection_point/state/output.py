@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from cluster.connection_point.records import Session
-from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import ACCESS_POINT, Instruction, Message, Peer, Send
-from cluster.view.routing import access_point_of
+from cluster.messages import Instruction
 from cluster.wire import frames
 
 
 class Output(list[Instruction]):
     """The instructions that the connection point's components have produced for the current event, in order."""
 
-    __slots__ = ("_connections", "_membership")
+    __slots__ = ("_connections",)
 
-    def __init__(self, membership: Membership, table: ClientTable) -> None:
+    def __init__(self, table: ClientTable) -> None:
         self._connections = table.connections
-        self._membership = membership
 
     def write(self, session: Session, frame: frames.ServerFrame) -> None:
         """Send a frame to the session's client, if it is connected."""
@@ -27,12 +24,6 @@ class Output(list[Instruction]):
         if session.greeting is not None and isinstance(frame, frames.Ping | frames.Move):
             return  # Welcome must come first. A skipped Ping or Move is repeated later, or is not needed.
         connection.endpoint.send(frame)
-
-    def relay(self, message: Message) -> None:
-        """Send a message to other connection points, through an access point."""
-        view = self._membership.view
-        assert view is not None, "a message to relay before the first view"
-        self.append(Send(Peer(ACCESS_POINT, access_point_of(view, self._membership.slot)), message))
 
     def take(self) -> list[Instruction]:
         """Remove and return all instructions."""

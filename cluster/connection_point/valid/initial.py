@@ -51,7 +51,6 @@ class PartialAnswer:
     buffer: deque[ValidPublication] = field(default_factory=deque)
     ended: bool = False
     query: int | None = None
-    asked_ms: int = 0
 
 
 class Initial:

@@ -55,6 +55,7 @@ from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, Replace
 SLOT_BITS = 11
 """Of a version, for the slot that gave it; the rest is a count."""
 CLAIMED_AT_ONCE = 256
+POLL_MS = 1_000
 ASKED_AGAIN = 3
 """Times that a claim asks again as others replace something under its key: it is not to wait for ever."""
 NOBODY: Key = ("", 0, 0)
@@ -204,14 +205,11 @@ class Replacing:
             elif not claim.writing:
                 self._replace(claim)
 
-    def tick(self, now_ms: int, due_ms: int) -> None:
-        """Ask again what was asked before `due_ms` and is not answered."""
+    def tick(self, now_ms: int) -> None:
+        """Repeat the queries of paused claims."""
         self.now_ms = now_ms
-        for claim in self._claims.values():
-            if claim.waiting and claim.asked_ms <= due_ms:
-                self._ask(claim)
         for claim in [claim for claim in self._claims.values() if claim.is_paused]:
-            if claim.asked_ms <= due_ms or not self._is_blocked(claim):
+            if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
                 self._find(claim)
 
     def _add(self, claim: Claim) -> None:

@@ -44,8 +44,6 @@ from cluster.messages import (
     FindValid,
     FoundKeys,
     FoundValid,
-    Message,
-    Relay,
     ReplacedValid,
     ReplaceValid,
     TakenValid,
@@ -56,7 +54,8 @@ from cluster.messages import (
 from cluster.messages.ids import first_number
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 
-ASK_AGAIN_MS = 1_000
+RETRY_MS = 1_000
+"""The pause before a handover that all peers have refused is attempted again."""
 LOOKS = 200
 """Publications looked at in a turn, for all questions; about 5 us each for a small filter, and as much more for every
 LOOKS_BYTES of its normal form."""
@@ -70,7 +69,7 @@ WITHDRAWALS_UNDERWAY = 1024
 JUDGED_AT_ONCE = 16
 """Publications of a user with a permission that are to replace others: these are sent here, to be judged."""
 
-SendTo = Callable[[Message], None]
+SendTo = Callable[[int, AboutValid], None]
 Asker = tuple[int, int]
 """A session's number and the client's number of a subscription there."""
 
@@ -92,7 +91,6 @@ class Withdrawal:
     sequence: int
     found: set[int]
     waiting: set[int]
-    asked_ms: int
 
 
 @dataclass(slots=True)
@@ -108,7 +106,7 @@ class ValidHandover:
     after: Key | None = None
     query: int = 0
     chunk: list[tuple[Key, Kept]] = field(default_factory=list)
-    asked_ms: int = 0
+    retry_ms: int | None = None
 
 
 class Validity:
@@ -305,7 +303,6 @@ class Validity:
 
     def _ask(self, initial: Initial, slot: int, part: PartialAnswer) -> None:
         assert part.query is not None, "nothing to ask"
-        part.asked_ms = self.now_ms
         question = FindValid(part.query, part.after, initial.normal_form)
         if slot == self._slot:
             self._find(slot, question)
@@ -320,8 +317,8 @@ class Validity:
             self._queries.pop(query, None)
 
     def _tell(self, slots: list[int], content: AboutValid) -> None:
-        if slots and not self._silent:
-            self._send(Relay(self._slot, slots, content))
+        for slot in () if self._silent else slots:
+            self._send(slot, content)
 
     def _tell_when_written(self, slot: int, content: AboutValid) -> None:
         self._journal.when(self._written, partial(self._tell, [slot], content))
@@ -365,17 +362,13 @@ class Validity:
     ) -> None:
         found = found | set(self.store.withdraw(publisher, instances, sequence))
         others = {slot for slot in self._slots if slot != self._slot}
-        one = Withdrawal(session, request, publisher, instances, sequence, found, others, self.now_ms)
+        one = Withdrawal(session, request, publisher, instances, sequence, found, others)
         if not others:
             self._answered(one)
             return
         self._next_query += 1
         self._withdrawals[self._next_query] = one
-        self._withdraw(self._next_query, one)
-
-    def _withdraw(self, query: int, one: Withdrawal) -> None:
-        one.asked_ms = self.now_ms
-        self._tell(sorted(one.waiting), WithdrawValid(query, one.publisher, one.instances, one.sequence))
+        self._tell(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
         """Go on with a withdrawal that all connection points have answered."""
@@ -424,10 +417,6 @@ class Validity:
             return
         self._next_query += 1
         handover.query = self._next_query
-        self._hand_over_again(handover)
-
-    def _hand_over_again(self, handover: ValidHandover) -> None:
-        handover.asked_ms = self.now_ms
         publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
         self._tell([handover.receiver], TakeValid(handover.query, publications))
 
@@ -447,7 +436,7 @@ class Validity:
             if not staying:
                 # All are to leave: others are to come, or some of these will stay after all. Asked again in a while.
                 handover.refused.clear()
-                handover.asked_ms = self.now_ms
+                handover.retry_ms = self.now_ms + RETRY_MS
                 return
             handover.receiver = staying[0]
         self._hand_over()
@@ -456,8 +445,6 @@ class Validity:
 
     def received(self, sender: int, content: AboutValid, *, leaving: bool) -> None:
         """Take a question or an answer of another connection point. leaving: this one is to leave."""
-        if self._silent:
-            return
         match content:
             case FindValid():
                 self._find(sender, content)
@@ -495,14 +482,11 @@ class Validity:
         self.replacing.when(claim, partial(self._tell_when_written, sender, answer))
 
     def _find(self, sender: int, question: FindValid) -> None:
-        key = (sender, question.query)
-        if key in self._pieces or key in self._held_up:
-            return  # asked again, and not through yet
         try:
             form = decode_normal(question.normal_form)
         except CodecError as error:
             raise AssertionError(f"connection point {sender} asks with {error}") from error
-        self._pieces[key] = ValidSearch(
+        self._pieces[sender, question.query] = ValidSearch(
             form, question.after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS,
             cost=1 + len(question.normal_form) // LOOKS_BYTES,
         )  # fmt: skip
@@ -552,17 +536,8 @@ class Validity:
         self.counters["valid_expired"] += self.store.expire(now_ms)
         if self._silent:
             return
-        due_ms = now_ms - ASK_AGAIN_MS
-        self.replacing.tick(now_ms, due_ms)
-        for _, initial, slot in list(self._queries.values()):
-            part = initial.parts[slot]
-            if part.asked_ms <= due_ms:
-                self._ask(initial, slot, part)
-        for query, withdrawal in list(self._withdrawals.items()):
-            if withdrawal.asked_ms <= due_ms:
-                self._withdraw(query, withdrawal)
-        if self._handover is not None and self._handover.asked_ms <= due_ms:
-            if self._handover.query:
-                self._hand_over_again(self._handover)
-            else:
-                self._hand_over()
+        self.replacing.tick(now_ms)
+        handover = self._handover
+        if handover is not None and handover.retry_ms is not None and now_ms >= handover.retry_ms:
+            handover.retry_ms = None
+            self._hand_over()

@@ -6,7 +6,6 @@ from __future__ import annotations
 import pytest
 
 from cluster.messages import (
-    ACCESS_POINT,
     COORDINATOR_PEER,
     AboutHandover,
     BringSession,
@@ -15,13 +14,12 @@ from cluster.messages import (
     FindHome,
     LaneUp,
     MoveClients,
-    Peer,
     Received,
-    Relay,
     Serve,
 )
 from cluster.wire import frames
 from tests.unit.connection_point.durable.test_durable import greet, live_here
+from tests.unit.connection_point.peer import from_peer, relayed
 from tests.unit.connection_point.valid.test_valid_disk import OTHER, Bench
 from tests.unit.edge import publish
 
@@ -131,13 +129,11 @@ def test_an_answer_of_each_coordinator_lets_a_client_in_once() -> None:
 def brought(bench: Bench, *, frozen: bool, handover: int = 1) -> list[str]:
     """Return the answers as the other connection point brings a session, until nothing more comes."""
     words = []
-    content = BringSession(handover, "lab", frozen, 100, 0, True, [(0, "a > 1", "block", b"")])
-    bench.feed(Received(Peer(ACCESS_POINT, 0), Relay(OTHER, [0], content)))
+    content = BringSession(handover, "lab", frozen, 100, [(0, "a > 1", "block", b"")])
+    bench.feed(from_peer(bench.machine, OTHER, content))
     for _ in range(3):
         sent = bench.to_peers()
-        words += [
-            one.content.word for _, one in sent if isinstance(one, Relay) and isinstance(one.content, AboutHandover)
-        ]
+        words += [one.word for one in relayed(sent) if isinstance(one, AboutHandover)]
         bench.sent = sent
         bench.confirm_changes()
         bench.drain()
@@ -163,5 +159,6 @@ def test_a_session_is_refused_where_it_would_have_to_leave_unless_there_is_no_wa
     if leaves and not leaves_first:
         assert brought(bench, frozen=frozen)[-1] == "held"
         bench.feed(leave)
-        bench.pass_ms(5000)  # it says again what may not have been heard
+        bench.pass_ms(100)
+        assert [one.word for one in relayed(bench.to_peers())][-1:] in ([word], [] if frozen else [word])
     assert brought(bench, frozen=frozen)[-1] == word

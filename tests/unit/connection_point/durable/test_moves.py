@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.client import Client
-from cluster.connection_point.migration import session_sender
+from cluster.connection_point import channel
 from cluster.coordinator.sessions import SessionRegistry
 from cluster.messages import (
     CONNECTION_POINT,
@@ -29,6 +29,7 @@ from cluster.messages import (
 )
 from cluster.testing import LocalCluster
 from tests.unit.connection_point.durable.test_cluster import crash, durable, gauge, publish, take, until
+from tests.unit.connection_point.peer import content_of
 from tests.unit.conversation import conversation
 
 LEAVER, OTHER = Peer(CONNECTION_POINT, 1), Peer(CONNECTION_POINT, 0)
@@ -50,11 +51,11 @@ class Tap:
 
     def put(self, sender: Peer, receiver: Peer, message: Message) -> None:
         if isinstance(message, Relay) and sender.layer == CONNECTION_POINT:
-            self.seen.append(message.content)
-            if self.lost in message.receivers:
+            self.seen.append(content_of(message))
+            if self.lost == message.receiver:
                 self.dropped += 1
                 return
-            act = self.at.pop(type(message.content), None)
+            act = self.at.pop(type(self.seen[-1]), None)
             if act is not None and not act():
                 return
         if self.held is not None and sender.layer == EXIT_POINT and receiver == LEAVER:
@@ -94,14 +95,13 @@ async def finished(local: LocalCluster, publisher: Client, client: Client, first
 async def test_a_session_of_many_pieces() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p") as publisher:
         tap = Tap(local)
-        with patch.object(session_sender, "PIECE_BYTES", 1000):
+        with patch.object(channel, "SEGMENT_BYTES", 100):
             async with durable(local, connection_point=1) as client:
                 for n in range(20):
                     await client.subscribe(f"n > {n}")
             await publish(publisher, *range(1, 101))
             await local.admin.scale(connection_points=1)
-        assert len([one for one in tap.seen if isinstance(one, BringSession)]) > 2
-        assert len([one for one in tap.seen if isinstance(one, HandSession)]) > 5
+        assert len(tap.seen) > 30
         async with durable(local) as client:
             assert len(client.held) == 20
             subscription = await client.take_up(0)

@@ -7,13 +7,14 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from cluster.connection_point.migration import fold_moves
-from cluster.messages import FoldsTaken, HandFolds, Relay
+from cluster.connection_point import channel
+from cluster.messages import FoldsTaken, HandFolds
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.unit.connection_point.durable.test_cluster import QUICK, gauge, publish, until
 from tests.unit.connection_point.durable.test_moves import LEAVER, OTHER, Tap
 from tests.unit.connection_point.durable.test_rules import SUM, TWO, totals
+from tests.unit.connection_point.peer import relayed
 from tests.unit.connection_point.rules.test_folds import KNOWING, edge_with
 from tests.unit.conversation import conversation
 
@@ -40,8 +41,7 @@ async def summing(config=TWO, initial="valid"):
 @pytest.mark.parametrize("lost", [None, HandFolds, FoldsTaken])
 @conversation
 async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
-    monkeypatch.setattr(fold_moves, "PIECE_BYTES", 20)
-    monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 10)
+    monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
     async with summing() as (local, publisher, summed):
         Tap(local).at[lost] = lambda: False
         await local.admin.scale(connection_points=1)
@@ -64,7 +64,7 @@ async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_va
 @conversation
 async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
     config = msgspec.structs.replace(TWO, folding=msgspec.structs.replace(TWO.folding, client_bytes=5000))
-    monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 1 << 60)
+    monkeypatch.setattr(channel, "RETRANSMIT_MS", 1 << 60)
     async with summing(config) as (local, publisher, summed):
         tap = Tap(local)
         tap.at[HandFolds] = lambda: False
@@ -72,19 +72,23 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
         await until(lambda: not tap.at)
         await publish(publisher, *[1] * 50)
         assert local._assembly.roles[OTHER].machine.parts.folds._backlog_budget.size <= 5000
-        monkeypatch.setattr(fold_moves, "ASK_AGAIN_MS", 10)
+        for stream in local._assembly.roles[LEAVER].machine.parts.channel._streams.values():
+            stream.retransmit_ms = 0
         assert await totals(summed, 1) == ["restarted"]
         assert gauge(local, "fold_restarts") == 1
 
 
-@pytest.mark.parametrize(("other", "size"), [({}, 3), ({"client_id": "other"}, None), ({"instance": 12345}, None)])
-def test_a_state_is_taken_from_the_same_client_alone(other, size) -> None:
+@pytest.mark.parametrize(
+    ("other", "state"), [({}, b"abc"), ({"client_id": "other"}, None), ({"instance": 12345}, None)]
+)
+def test_a_state_is_taken_from_the_same_client_alone(other, state) -> None:
     edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
     session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
-    piece = HandFolds(7, session.key, session.client_id, session.instance, 0, 10, b"abc")
-    edge.machine.parts.fold_moves.receive(1, msgspec.structs.replace(piece, **other))
+    piece = HandFolds(7, session.key, session.client_id, session.instance, b"abc")
+    edge.machine.parts.fold_moves.receive(0, msgspec.structs.replace(piece, **other))
+    assert session.rules.coming.state == state
     edge.drain()
-    assert [one.content for _, one in edge.to_peers() if isinstance(one, Relay)] == [FoldsTaken(7, size)]
+    assert relayed(edge.to_peers()) == [FoldsTaken(7)]
 
 
 @pytest.mark.parametrize("successor", [-1, 2**63, 2**64 - 1])

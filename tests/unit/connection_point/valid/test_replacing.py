@@ -10,9 +10,9 @@ import pytest
 from cluster import RefusedError, RejectedError
 from cluster.client import Client
 from cluster.config import Config, Layers
+from cluster.connection_point.channel import RETRANSMIT_MS
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.replacing import NOBODY
-from cluster.connection_point.valid.validity import ASK_AGAIN_MS
 from cluster.messages import (
     FindKeys,
     FindValid,
@@ -230,7 +230,7 @@ def test_a_claim_that_a_crash_has_cut_off_is_completed_with_its_version() -> Non
     bench.sync()
     (replace,) = bench.told()
     after = bench.again()
-    after.feed(Tick(START_MS + ASK_AGAIN_MS))
+    after.feed(Tick(START_MS + RETRANSMIT_MS))
     assert isinstance(replace, ReplaceValid)
     assert [one.claims for one in after.told() if isinstance(one, ReplaceValid)] == [replace.claims]
 

@@ -57,7 +57,7 @@ class Pair:
     def winners(self):
         self.run()
         for point in self.points:
-            point.tick(1000, 0)
+            point.tick(1000)
         self.run()
         assert not self.in_flight
         assert not any(len(point) for point in self.points)
@@ -120,9 +120,9 @@ def test_a_blocked_claim_sends_nothing_between_ticks():
     pair.publish(0, "p", k=18)
     pair.deliver(pair.take())
     pair.deliver(pair.take())
-    pair.points[0].tick(50, -950)
+    pair.points[0].tick(50)
     assert not pair.in_flight
-    pair.points[0].tick(1000, 0)
+    pair.points[0].tick(1000)
     assert len(pair.in_flight) == 1
 
 

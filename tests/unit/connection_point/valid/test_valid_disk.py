@@ -18,7 +18,6 @@ from cluster.connection_point.journal import (
 from cluster.connection_point.valid import valid
 from cluster.language import encode_normal, parse
 from cluster.messages import (
-    ACCESS_POINT,
     CONNECTION_POINT,
     COORDINATOR_PEER,
     EXIT_POINT,
@@ -33,7 +32,6 @@ from cluster.messages import (
     MoveClients,
     Peer,
     Received,
-    Relay,
     Store,
     Stored,
     TakenValid,
@@ -48,6 +46,7 @@ from cluster.testing.session_disk import SessionDisk
 from cluster.wire import frames
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from tests.unit.connection_point.durable.test_cluster import QUICK, crash, until
+from tests.unit.connection_point.peer import from_peer, relayed
 from tests.unit.connection_point.valid.test_valid_cluster import gauge, rest, take
 from tests.unit.conversation import conversation
 from tests.unit.edge import NOW_US, START_MS, Edge, packed, publish
@@ -111,12 +110,12 @@ class Bench(Edge):
 
     def ask(self, content: AboutValid) -> None:
         """The other connection point asks."""
-        self.feed(Received(Peer(ACCESS_POINT, 0), Relay(OTHER, [0], content)))
+        self.feed(from_peer(self.machine, OTHER, content))
         self.drain()
 
     def told(self) -> list[AboutValid]:
         """Return what the other connection point was told since the last call."""
-        return [message.content for _, message in self.to_peers() if isinstance(message, Relay)]
+        return relayed(self.to_peers())
 
     def valid(self) -> list[ValidPublication]:
         """Return what is valid here, as the other connection point finds it."""

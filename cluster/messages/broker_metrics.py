@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 
 
-class AskBrokerFigures(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=40, gc=False):
+class AskBrokerMetrics(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=40, gc=False):
     """Request another connection point's `$SYS` statistics."""
 
 
-class BrokerFigures(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=41, gc=False):
+class BrokerMetrics(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=41, gc=False):
     """One connection point's statistics, keyed by their topic under `$SYS/broker/`."""
 
-    figures: dict[str, int]
+    values: dict[str, int]
 
 
-AboutFigures = AskBrokerFigures | BrokerFigures
+AboutMetrics = AskBrokerMetrics | BrokerMetrics

@@ -1,0 +1,175 @@
+"""Reliable, ordered delivery of messages between connection points.
+
+Connection points have no lanes to each other. An access point relays their messages, and loses or reorders them when it
+dies, is replaced, or has no lane to the receiver yet. The channel splits each message into numbered segments,
+retransmits a segment until it is acknowledged, and reassembles the messages in order.
+
+A message is delivered exactly once as long as both processes live. When a peer is restarted, the messages queued for it
+are discarded, and the parts that wait for a reply are notified so that they can start over. During a recovery the
+channel neither transmits nor delivers.
+
+Each pair of connection points has two streams, so that a large session migration does not delay small requests.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+import msgspec
+
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Relay, Relayed, Send
+from cluster.view.routing import access_point_of
+
+SEGMENT_BYTES = 32 << 10
+WINDOW_BYTES = 512 << 10
+"""Maximum unacknowledged bytes in one stream."""
+RETRANSMIT_MS = 1_000
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Relayed).decode
+
+Segment = tuple[bytes, bool]
+"""Part of an encoded message, and whether it is the last part."""
+
+
+@dataclass(slots=True)
+class _Stream:
+    """Both directions of one stream. Segments are numbered from 0."""
+
+    slot: int
+    is_bulk: bool
+    unsent: deque[Segment] = field(default_factory=deque)
+    in_flight: deque[Segment] = field(default_factory=deque)
+    in_flight_bytes: int = 0
+    acknowledged: int = 0
+    """The number of the first segment in `in_flight`."""
+    retransmit_ms: int = 0
+    received: int = 0
+    """The number of the next segment to deliver."""
+    early: dict[int, Segment] = field(default_factory=dict)
+    """Segments that arrived out of order or during a recovery, by number."""
+    partial: list[bytes] = field(default_factory=list)
+    """The segments of the message that is being reassembled."""
+    owed_bytes: int = 0
+    """Bytes received since the last acknowledgement was sent."""
+
+
+class PeerChannel:
+    """One connection point's end of the streams to all connection points, including itself."""
+
+    def __init__(self, incarnation: int, clock: Clock, membership: Membership, out: Output) -> None:
+        self._incarnation = incarnation
+        self._clock = clock
+        self._membership = membership
+        self._out = out
+        self._incarnations: dict[int, int] = {}
+        """The latest known incarnation in each slot."""
+        self._streams: dict[tuple[int, bool], _Stream] = {}
+        self.on_restart: list[Callable[[int], None]] = []
+        """Callbacks that take the slot of a connection point whose process has been replaced."""
+
+    def send(self, slot: int, message: Relayed) -> None:
+        """Queue a message for the connection point in this slot."""
+        stream, data = self._stream(slot, isinstance(message, AboutSession)), _encode(message)
+        for start in range(0, len(data), SEGMENT_BYTES):
+            stream.unsent.append((data[start : start + SEGMENT_BYTES], start + SEGMENT_BYTES >= len(data)))
+        self._fill_window(stream)
+
+    def receive(self, relay: Relay) -> Iterator[tuple[int, Relayed]]:
+        """Process a segment, and yield each completed message with its sender's slot."""
+        self._learn(relay.sender, relay.sender_incarnation)
+        pair = relay.sender_incarnation, relay.receiver_incarnation
+        if pair != (self._incarnations[relay.sender], self._incarnation):
+            return  # from or to a process that has died
+        stream = self._stream(relay.sender, relay.is_bulk)
+        while stream.acknowledged < relay.acknowledged:
+            stream.acknowledged += 1
+            stream.in_flight_bytes -= len(stream.in_flight.popleft()[0])
+            stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
+        if relay.data and relay.number >= stream.received:
+            stream.early[relay.number] = relay.data, relay.is_last
+        stream.owed_bytes += len(relay.data)  # also for a duplicate, whose acknowledgement may have been lost
+        yield from self._deliver(stream)
+        self._fill_window(stream)
+        if stream.owed_bytes >= WINDOW_BYTES // 4 and self._is_open(stream):
+            self._transmit(stream)
+
+    def view_changed(self) -> None:
+        """Record the incarnations in the current and the next view."""
+        for view in filter(None, (self._membership.view, self._membership.next)):
+            for member in view.members:
+                if member.layer == CONNECTION_POINT:
+                    self._learn(member.slot, member.incarnation)
+
+    def resume(self) -> Iterator[tuple[int, Relayed]]:
+        """Retransmit after a recovery, and yield the messages that arrived during it."""
+        for stream in list(self._streams.values()):
+            self._retransmit(stream)
+            self._fill_window(stream)
+            yield from self._deliver(stream)
+
+    def tick(self) -> None:
+        """Retransmit overdue segments, and send the acknowledgements that no segment has carried."""
+        for stream in self._streams.values():
+            if stream.in_flight and self._clock.now_ms >= stream.retransmit_ms:
+                self._retransmit(stream)
+            self._fill_window(stream)
+            if stream.owed_bytes and self._is_open(stream):
+                self._transmit(stream)
+
+    def _stream(self, slot: int, is_bulk: bool) -> _Stream:
+        stream = self._streams.get((slot, is_bulk))
+        if stream is None:
+            stream = self._streams[slot, is_bulk] = _Stream(slot, is_bulk)
+        return stream
+
+    def _learn(self, slot: int, incarnation: int) -> None:
+        known = self._incarnations.setdefault(slot, incarnation)
+        if incarnation > known:
+            self._incarnations[slot] = incarnation
+            self._streams = {key: stream for key, stream in self._streams.items() if stream.slot != slot}
+            for callback in self.on_restart:
+                callback(slot)
+
+    def _is_open(self, stream: _Stream) -> bool:
+        membership = self._membership
+        return membership.view is not None and not membership.recovering and stream.slot in self._incarnations
+
+    def _deliver(self, stream: _Stream) -> Iterator[tuple[int, Relayed]]:
+        while stream.received in stream.early and self._is_open(stream):
+            data, is_last = stream.early.pop(stream.received)
+            stream.received += 1
+            stream.partial.append(data)
+            if is_last:
+                whole, stream.partial = b"".join(stream.partial), []
+                yield stream.slot, _decode(whole)
+
+    def _fill_window(self, stream: _Stream) -> None:
+        while stream.unsent and stream.in_flight_bytes < WINDOW_BYTES and self._is_open(stream):
+            if not stream.in_flight:
+                stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
+            segment = stream.unsent.popleft()
+            self._transmit(stream, stream.acknowledged + len(stream.in_flight), segment)
+            stream.in_flight.append(segment)
+            stream.in_flight_bytes += len(segment[0])
+
+    def _retransmit(self, stream: _Stream) -> None:
+        views = filter(None, (self._membership.view, self._membership.next))
+        if self._is_open(stream) and any(stream.slot in view.connection_points for view in views):
+            stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
+            for number, segment in enumerate(stream.in_flight, stream.acknowledged):
+                self._transmit(stream, number, segment)
+
+    def _transmit(self, stream: _Stream, number: int = 0, segment: Segment = (b"", False)) -> None:
+        """Send a segment, or by default just an acknowledgement."""
+        own, view = self._membership.slot, self._membership.view
+        assert view is not None, "a segment before the first view"
+        stream.owed_bytes = 0
+        ends = own, self._incarnation, stream.slot, self._incarnations[stream.slot]
+        relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment)
+        self._out.append(Send(Peer(ACCESS_POINT, access_point_of(view, own)), relay))

@@ -1,0 +1,30 @@
+"""Stands in for the channel of another connection point in tests of a single one."""
+
+import msgspec
+
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Received, Relay, Relayed
+
+
+def content_of(relay):
+    """Return the message in a relay that has a whole one, or else None."""
+    try:
+        return msgspec.msgpack.decode(relay.data, type=Relayed)
+    except msgspec.DecodeError:
+        return None
+
+
+def relayed(sent):
+    """Return the messages to other connection points among (peer, message) pairs, without retransmissions."""
+    relays = {(one.receiver, one.is_bulk, one.number): one for _, one in sent if isinstance(one, Relay) and one.data}
+    return [content_of(one) for one in relays.values()]
+
+
+def from_peer(machine, slot, content):
+    """Return the event that delivers the next message from this slot, and acknowledges everything sent to it."""
+    channel, is_bulk = machine.parts.channel, isinstance(content, AboutSession)
+    stream = channel._stream(slot, is_bulk)
+    incarnation = machine.parts.membership.view.member(Peer(CONNECTION_POINT, slot)).incarnation
+    ends = slot, incarnation, machine.parts.membership.slot, channel._incarnation
+    acknowledged = stream.acknowledged + len(stream.in_flight)
+    relay = Relay(*ends, is_bulk, acknowledged, stream.received, msgspec.msgpack.encode(content), True)
+    return Received(Peer(ACCESS_POINT, 0), relay)
