@@ -598,7 +598,7 @@ def test_what_both_homes_have_taken_is_noticed() -> None:
 
 
 def test_marks_that_end_too_early_are_noticed() -> None:
-    with patch.object(connection_point, "FORGET_MS", 50), patch.object(SessionMarks, "over", lambda *_: True):
+    with patch.object(connection_point, "HOUSEKEEPING_MS", 50), patch.object(SessionMarks, "over", lambda *_: True):
         assert caught()
 
 
