@@ -154,7 +154,7 @@ class SessionSender:
     def ended(self, session: Session) -> None:
         """Take note that a session has ended here."""
         hand = self._hands.pop(session.client_id, None)
-        if hand is not None and not self._freezes:
+        if hand is not None and not self.frozen:
             self._cancel(hand)
         if not self._hands:
             self._freezes = self.frozen = self._flushes = False
@@ -210,13 +210,14 @@ class SessionSender:
         """Give up the attempt with this new home; the next `_bring` chooses another one."""
         self._next += 1
         hand.handover = self._next
-        hand.receiver = None
+        hand.receiver, hand.held = None, False
 
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Take the new home's answer; one to a former attempt is told to forget the session."""
         hand = self._hands.get(answer.client_id)
         if hand is None or hand.handover != answer.handover:
-            if answer.word in ("held", "refused") and not (hand is not None and self._freezes):
+            has_only_copy = hand is not None and self._freezes and sender == hand.receiver
+            if answer.word in ("held", "refused") and not has_only_copy:
                 self._channel.send(sender, KeepSession(answer.handover, answer.client_id))
             return
         if sender != hand.receiver:

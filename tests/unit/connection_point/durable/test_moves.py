@@ -14,6 +14,7 @@ from cluster.coordinator.sessions import SessionRegistry
 from cluster.messages import (
     CONNECTION_POINT,
     EXIT_POINT,
+    AboutHandover,
     BringSession,
     Deliver,
     DurableEnded,
@@ -259,3 +260,53 @@ def test_the_coordinator_knows_the_home_while_two_have_the_session() -> None:
     assert sessions.durable == 1
     sessions.durables(0, DurableEnded("lab"))
     assert sessions.durable == 0
+
+
+@conversation
+async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_discarded():
+    async with LocalCluster(connection_points=2) as local:
+        async with durable(local, connection_point=1) as client:
+            await client.subscribe("n > 0")
+        tap, parts = Tap(local), local._assembly.roles[LEAVER].machine.parts
+        flushed = parts.session_sender.flushed
+
+        def expire_before_the_write():
+            flushed()
+            if parts.session_sender.settled:
+                parts.durable_sessions.end(*parts.table.sessions.values())
+
+        parts.session_sender.flushed = expire_before_the_write
+        await local.admin.scale(connection_points=1)
+        assert [type(one) for one in tap.seen if isinstance(one, HandSession | KeepSession)] == [KeepSession]
+
+
+@conversation
+async def test_a_session_is_no_longer_held_once_its_only_receiver_refuses_it():
+    async with LocalCluster(connection_points=2) as local:
+        async with durable(local, connection_point=1) as client:
+            await client.subscribe("n > 0")
+        sender = local._assembly.roles[LEAVER].machine.parts.session_sender
+        sender.begin([""])
+        ((client_id, hand),) = sender._hands.items()
+        sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "held"))
+        assert sender.all_held
+        sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "refused"))
+        assert not sender.all_held
+
+
+@conversation
+async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_for_another():
+    async with LocalCluster(connection_points=3) as local:
+        async with durable(local, connection_point=1) as client:
+            await client.subscribe("n > 0")
+        sender = local._assembly.roles[LEAVER].machine.parts.session_sender
+        sender.begin([""])
+        ((client_id, hand),) = sender._hands.items()
+        sender.received(hand.receiver, AboutHandover(hand.handover, client_id, "held"))
+        sender.view_change()
+        sender.flushed()
+        former = 2 - hand.receiver
+        with patch.object(sender._channel, "send") as send:
+            for slot in (hand.receiver, former):
+                sender.received(slot, AboutHandover(hand.handover - 1, client_id, "held"))
+        send.assert_called_once_with(former, KeepSession(hand.handover - 1, client_id))
