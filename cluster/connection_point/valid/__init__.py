@@ -1,9 +1,8 @@
-"""Publications that are valid for a while, and are given to subscriptions that are opened meanwhile.
+"""Valid publications: retained publications with a time to live, which new subscriptions can request.
 
-In reading order:
-
-    valid       the valid publications of one connection point, in memory and on disk
-    initial     what one new subscription is given of all connection points' valid publications, each once
-    replacing   one valid publication a replacing key, whoever published it, at whichever connection point
-    validity    the questions and answers between connection points: find, withdraw, hand over
+valid             stores and searches one connection point's valid publications
+initial           merges and deduplicates all connection points' results for one new subscription
+initial_delivery  writes the merged results to the client or its durable queue
+replacing         keeps one valid publication per replacing key across the cluster
+validity          sends and answers the search, withdrawal and handover requests between connection points
 """

@@ -1,25 +1,18 @@
-"""How a new subscription gets the publications that are valid when it is opened: each once, and before the live ones.
+"""Selects the valid publications for a new subscription. Each is delivered once, before any live notification.
 
-When the matchers hold the subscription, its connection point asks all connection points, itself included. What was
-accepted before that is in an answer, what is accepted later is matched live, so there is no gap. The answers come in
-pieces, in the order of (publisher, instance, sequence), and are merged here. So at any time everything up to one key,
-`upto`, has been given. When the view changes, all connection points are asked again from that key on: one that has left
-has handed its publications to another.
+Once the matchers have the subscription, its connection point queries all connection points, including itself. Earlier
+publications are in the results and later ones are matched live, so there is no gap. Results arrive in pages sorted by
+(publisher, instance, sequence), and are merged here. When connection points join or leave, all are queried again from
+the merge position, because publications may have moved.
 
-    waiting      the matchers have not confirmed the subscription
-    asking       pieces come, and are given as the client has credit
-    over         all connection points have sent their last piece, and everything is given
+While one publication replaces another (`replacing.py`), the results may contain both, in either order. The older one is
+never delivered after the newer one. This requires tracking only versions whose replacement may be incomplete.
 
-Replacing keys (`replacing.py`): while a publication replaces an older one, both may be found, in either order. An older
-one is not given after a newer one. That is remembered only of publications whose older ones may have been there when
-this was asked: the others, and nearly all are, have replaced everything before.
+A publication can be both in the results and matched live. If the live copy arrives first, that publication and the
+publisher's later ones are skipped in the results. If the result is delivered first, `admits` drops the live copy. A
+settled publication has no live copy in flight, so it is not tracked.
 
-Doubles: a publication may be in an answer and also be matched live. If it has come live first, it waits behind the
-initial ones; then everything of its publisher from there on comes live and is not given. If it is given first and is
-not settled, it may still come live, and is left out then (`admits`). A settled one can't come live any more.
-
-For a durable session all this survives a crash. What was given is in the session's queue on disk, with `upto` and the
-list of those that may still come live; what has come live waits in the same queue (`durable/`).
+A durable session persists the merge position and the deduplication state with its queue (`durable/`).
 """
 
 from __future__ import annotations
@@ -39,41 +32,44 @@ from cluster.wire import columns
 from cluster.wire.frames import NotifyValid
 
 Origin = tuple[str, int]
-"""A publisher and its instance: one run of its program."""
+"""(publisher, instance), where the instance identifies one run of the publisher's program."""
 
 
 @dataclass(slots=True)
 class PartialAnswer:
-    """What one connection point has answered. after: the key up to which it has. query: the number of its question that
-    is open, asked at `asked_ms`."""
+    """The progress of a paginated search at one connection point."""
 
     after: Key | None
+    """The key after which the next page starts."""
     buffer: deque[ValidPublication] = field(default_factory=deque)
     ended: bool = False
     query: int | None = None
+    """The id of the pending request, if any."""
 
 
 class Initial:
-    """What one new subscription is given. number: the client's for it; normal_form: of its filter."""
+    """The merge and deduplication state for delivering valid publications to one new subscription."""
 
     def __init__(self, number: int, normal_form: bytes) -> None:
         self.number = number
         self.normal_form = normal_form
         self.upto: Key | None = None
+        """The merge position: all publications up to this key have been processed."""
         self.asking = False
         self.live_has_gaps = False
-        """After a change of context: what follows a live publication may have been matched with the old values."""
+        """Whether live matching may have missed publications because of a context change, so no result is skipped."""
         self.parts: dict[int, PartialAnswer] = {}
         self._ended = False
         self._live_from: dict[Origin, int] = {}
         self._given: dict[Origin, set[int]] = {}
         self._floors: dict[int, int] = {}
-        self._newest: dict[str, int] = {}  # replacing key -> version of a given publication
+        self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
 
     def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
-        """Begin to ask these connection points, at least one, for what lies behind `upto`.
+        """Start or restart the search after `upto` at these connection points.
 
-        floors: by slot, the version below which a publication there has replaced all older ones already.
+        Args:
+            floors: By slot, the version below which all replacements are complete.
         """
         self.asking = True
         self._floors = dict(floors)
@@ -81,7 +77,7 @@ class Initial:
         assert self.parts, "nobody to ask"
 
     def due(self) -> list[tuple[int, PartialAnswer]]:
-        """Return the connection points that are to be asked for their next piece."""
+        """Return (slot, progress) for each connection point whose next page should be requested."""
         return [
             (slot, part)
             for slot, part in self.parts.items()
@@ -89,11 +85,11 @@ class Initial:
         ]
 
     def queries(self) -> list[int]:
-        """Return the numbers of the questions underway."""
+        """Return the ids of the pending requests."""
         return [part.query for part in self.parts.values() if part.query is not None]
 
     def found(self, slot: int, publications: list[ValidPublication], upto: Key | None, *, ended: bool) -> None:
-        """Take a piece that a connection point has sent."""
+        """Buffer a page of results from a connection point."""
         part = self.parts[slot]
         part.query = None
         part.buffer.extend(publications)
@@ -102,15 +98,16 @@ class Initial:
 
     @property
     def over(self) -> bool:
-        """Whether everything is given."""
+        """Whether all results have been received and consumed."""
         return self.asking and all(part.ended and not part.buffer for part in self.parts.values())
 
     def take(
         self, most: int, most_bytes: int, wanted: Callable[[ValidPublication], bool] | None = None
     ) -> tuple[list[ValidPublication], list[ValidPublication]]:
-        """Return what is to be given now, and what is passed over because it comes live.
+        """Return the next publications to deliver, and those skipped because they arrive as live notifications.
 
-        wanted: asked last of each publication; one that it refuses is not given, and may still come live.
+        Args:
+            wanted: A final filter. A publication that it rejects may still be delivered live.
         """
         chosen: list[ValidPublication] = []
         passed: list[ValidPublication] = []
@@ -121,11 +118,11 @@ class Initial:
                 break
             first = min(heads, key=_key)
             key = _key(first)
-            contested = False  # an older one with its replacing key may have been found as well
+            contested = False  # whether the results may also contain an older version of its replacing key
             for slot, part in self.parts.items():
                 if part.buffer and _key(part.buffer[0]) == key:
                     contested = contested or part.buffer[0].version >= self._floors.get(slot, 0)
-                    # The publisher has sent it to both, or one hands over to the other.
+                    # Two connection points can have the same publication after a retransmission or during a handover.
                     other = part.buffer.popleft()
                     if other.settled and not first.settled:
                         first = other
@@ -146,47 +143,52 @@ class Initial:
             most_bytes -= len(first.payload) + len(first.publisher) + 24
         return chosen, passed
 
-    # A later incarnation -------------------------------------------------------------------------------------------
+    # Restoring after a restart -------------------------------------------------------------------------------------
 
     @property
     def live_from(self) -> dict[Origin, int]:
-        """Of each publisher the first publication that has come live; for `came_live`."""
+        """The first sequence received live from each publisher. Restore it with `came_live`."""
         return self._live_from
 
     def given(self) -> list[tuple[str, int, list[int]]]:
-        """Return (publisher, instance, sequences) of what was given and may still come live; for `resume`."""
+        """Return (publisher, instance, sequences) of the delivered publications that may still arrive live."""
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
-        """Restore what an earlier incarnation had given. The caller sets `upto` and calls `came_live` for the rest."""
+        """Restore the result of `given` after a restart. The caller also sets `upto` and calls `came_live`."""
         for publisher, instance, sequences in given:
             self._given[publisher, instance] = set(sequences)
 
     def came_live(self, origin: Origin, sequence: int) -> None:
-        """Take note of what had come live to an earlier incarnation; to be called in each publisher's order."""
+        """Record a live notification received before a restart. Call this in each publisher's sequence order."""
         self._live_from.setdefault(origin, sequence)
 
     def end(self) -> None:
-        """Take note that an earlier incarnation had given everything."""
+        """Record that initial delivery finished before a restart."""
         self.asking = self._ended = True
         self.parts = {}
 
     # Live notifications --------------------------------------------------------------------------------------------
 
     def admits(self, origin: Origin, sequence: int) -> bool:
-        """Tell whether a live notification of the subscription is to go on; they come in each publisher's order."""
+        """Return False for a live notification that was already delivered as a valid publication.
+
+        Call this in each publisher's sequence order.
+        """
         given = self._given.get(origin)
         if given is not None and sequence in given:
             return False
-        if not self._ended:  # not `over`: until the caller has seen that, a new view may have everyone asked again
+        if not self._ended:  # not `over`: a view change can restart the search until `prune` is called
             self._live_from.setdefault(origin, sequence)
         return True
 
     def prune(self, came: Any) -> bool:
-        """Forget what can't come any more, as something later of its publisher came; tell whether anything is left.
+        """Drop the deduplication entries that live traffic has passed; return whether any remain.
 
-        Called once everything is given, and no connection point is asked again.
-        came: origin -> the last sequence that came live to this connection point.
+        Call this only after initial delivery has finished.
+
+        Args:
+            came: A function that returns the last sequence received live from an origin.
         """
         self._ended = True
         for origin in list(self._given):
@@ -204,7 +206,7 @@ def _key(publication: ValidPublication) -> Key:
 
 
 def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
-    """Return the live notifications without the hits that were given as initial ones."""
+    """Return the live notifications without the matches already delivered as valid publications."""
     runs = columns.unpack(columns.UINT32, chunk.run)
     sequences = columns.unpack(columns.UINT64, chunk.sequence)
     matches = columns.unpack(columns.UINT32, chunk.matches)
@@ -222,7 +224,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
 
 
 def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:
-    """Return the publications as the client gets them."""
+    """Build the NotifyValid frame for the subscription with this number."""
     runs: dict[tuple[str, int, int], int] = {}
     run = [runs.setdefault((one.publisher, one.instance, one.time_us), len(runs)) for one in publications]
     return NotifyValid(

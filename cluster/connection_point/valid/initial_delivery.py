@@ -1,8 +1,7 @@
-"""Gives a new subscription the publications that are valid already, if its client asked for them.
+"""Delivers the currently valid publications to new subscriptions that request them.
 
-They come before everything that the subscription matches live: until they are all written, nothing is taken from the
-session's outbox. `valid/initial.py` decides which publications are given, `valid/validity.py` finds them. For a durable
-session they go into its queue, which keeps the order (`durable/`), with or without a connection.
+The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
+session they go into its queue, which preserves that order even while the client is offline.
 """
 
 from __future__ import annotations
@@ -28,15 +27,14 @@ from cluster.messages import ValidPublication
 from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 16
-"""Subscriptions of one session that are given valid publications at the same time; for each, a piece from every
-connection point may be held here."""
+"""Maximum concurrent initial deliveries per session. Each may buffer one page from every connection point."""
 
 FORGETTING_MS = 20_000
-"""Within this time `forget_given` visits all sessions, however many they are."""
+"""The time in which `forget_given` visits every session once."""
 
 
 class InitialDelivery:
-    """Gives valid publications to the subscriptions in `Session.serving`."""
+    """Delivers valid publications to the subscriptions in `session.subscriptions.serving`."""
 
     def __init__(
         self,
@@ -62,7 +60,7 @@ class InitialDelivery:
         self._folds = folds
 
     def look_about(self) -> None:
-        """Take note of the connection points to ask: those of the view and of the next one."""
+        """Set the connection points to query: those in the current or the next view."""
         slots: set[int] = set()
         for view in (self._membership.view, self._membership.next):
             if view is not None:
@@ -70,8 +68,7 @@ class InitialDelivery:
         self._validity.view(slots)
 
     def find(self) -> None:
-        """Look for valid publications a little further; mark the sessions for which some were found, and confirm to
-        clients what is unpublished by now."""
+        """Advance the searches, wake the sessions that have new results, and reply to finished unpublish requests."""
         self._validity.step()
         if self._validity.found:
             found, self._validity.found = self._validity.found, set()
@@ -87,7 +84,7 @@ class InitialDelivery:
                     self._out.write(connection.session, answer)
 
     def give(self, number: int, session: Session) -> None:
-        """Write valid publications to the client as far as it has credit, and ask for more."""
+        """Write valid publications to the client while it has credit, and request further pages."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             while room := session.outbox.flight.credit:
@@ -112,12 +109,12 @@ class InitialDelivery:
                 if over or not found:
                     break
             else:
-                return  # it has no credit left
+                return  # the client has no credit left
             if not initial.over:
                 self._validity.ask_more(number, initial)
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
-        """Put valid publications into a durable session's queue as far as there is room, and ask for more."""
+        """Add valid publications to a durable session's queue while it has capacity, and request further pages."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             if self._queue_some(session, durable, initial):
@@ -131,13 +128,13 @@ class InitialDelivery:
                 self._validity.ask_more(number, initial)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
-        """Put what has been found into the queue; return whether the subscription has been given everything."""
+        """Queue the buffered results; return whether the subscription's initial delivery is complete."""
         while not initial.over and durable.accepts_valid(initial.number):
             given, passed = initial.take(PIECE, self._limits.frame_bytes // 2, _wanted(session, initial))
             if not given and not passed:
                 break
             for key in self._note_settled((*given, *passed)):
-                # A later incarnation must not take it for new either.
+                # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(Took(*key, self._watermarks.upto(key)))
             for one in (*given, *passed):
                 if one.settled:
@@ -153,8 +150,7 @@ class InitialDelivery:
         return initial.over
 
     def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
-        """Remember that settled publications, and all before them, are not new if they come again; return their
-        publishers."""
+        """Raise the watermarks to the settled publications, so that retransmissions are dropped; return the origins."""
         origins: dict[tuple[str, int], None] = {}
         for one in publications:
             if one.settled:
@@ -163,25 +159,25 @@ class InitialDelivery:
         return origins
 
     def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
-        """Return a function from a publisher to its last sequence that was offered to the session live."""
+        """Return a function that maps an origin to the last sequence offered to the session live."""
         marks = session.queue.marks
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
-        """Forget given publications that can't come a second time, live, any more. elapsed_ms: since the last call."""
+        """Prune the deduplication state of a batch of sessions, sized by the time since the last call."""
         for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
                     del session.subscriptions.initials[number]
 
     def forget(self, session: Session, number: int) -> None:
-        """Stop looking for valid publications for a session whose connection has ended."""
+        """Cancel the searches of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
             self._validity.forget(number, initial)
 
 
 def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
-    """Return the test for `Initial.take` if the subscription has `$names`, as more is found for it than it matches."""
+    """Return the exact filter for a subscription with `$names`, whose search returns a superset of its matches."""
     filters = session.context_filters
     return (
         None

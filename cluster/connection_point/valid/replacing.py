@@ -1,44 +1,38 @@
-"""One valid publication a key: a newer one replaces the one that is valid, whoever published it, wherever it is kept.
+"""Keeps one valid publication per replacing key across all publishers and connection points.
 
-Each key is a register that every connection point can write, after Attiya, Bar-Noy and Dolev (Journal of the ACM 42(1),
-1995) and, for several writers, Lynch and Shvartsman (FTCS 1997). A publication stays at the connection point that took
-it in; the others forget what is older. All connection points must answer, not a majority: a dead one is started again
-with its disk.
+Each key is a multi-writer register, after Attiya, Bar-Noy and Dolev (Journal of the ACM 42(1), 1995) and Lynch and
+Shvartsman (FTCS 1997). A publication stays at the connection point that accepted it, and the others delete older
+versions. All connection points must reply, not just a majority, because a dead one is restarted with its disk.
 
-    undecided   FindKeys asks all: what do you have under this key, and what is the highest version that you know?
-                Nobody is given the publication meanwhile; who searches here waits.
-    decided     It has a version above all that were told, and that is on disk. ReplaceValid tells all: forget what you
-                have under the key with a lower version. They answer when it is gone from their disk.
-    complete    All have answered. Now the publisher may be told that it is published.
+A *claim* takes a batch of publications through three states. Withdrawing a key is a claim without a publication.
 
-A *claim* is the way of some publications, of one frame, through these states. To withdraw a key is a claim without a
-publication; so is one whose publication was withdrawn, or over, before it was decided.
+    undecided   FindKeys asks every peer for its publication under each key and the highest version it knows.
+                Searches block at an undecided publication.
+    decided     The publication has a higher version than any reported, and is on disk. ReplaceValid makes every peer
+                delete lower versions. Peers reply once the deletion is on disk.
+    complete    All peers have replied, and the publication can be acknowledged.
 
-Why there is one winner, and the right one:
+Why exactly one publication wins, and the right one:
 
-* Versions are unique (a count, and the slot), and only a higher one removes a publication. So of all that were decided
-  the highest stays. When its claim is complete, nothing lower is left anywhere, and none can come: a claim that is late
-  finds the higher version in the answers, and gives way.
-* If B is published after A was acknowledged, all connection points know A's version when B asks, so B's is higher. Of
-  two that are published at the same time either may win, the same one everywhere.
-* A publisher that has lost its connection sends again, perhaps to another connection point, while the former one still
-  works on the same publications. Of one publisher the later one wins: an earlier one that finds it gives way, and if
-  the earlier one has the higher version already, the later one takes one above it.
-* The later one may be undecided, or replaced by a third publisher already, and so not be found. Therefore the earlier
-  one is not decided while the claim of the later one is incomplete: it learns of that claim from an answer or from the
-  claim's own FindKeys, and asks again. Either the later one's ReplaceValid removes it, or the later one is refused or
-  lost in a crash, and the earlier one goes on. A claim waits only for a publication that is later than all of its own,
-  so no two wait for each other.
-* Who may not replace what is valid is refused, by the answers to its question. If something is replaced under the key
-  while they are on their way, they may be older than that, and it asks again.
-* A crash: what was decided is on disk, and the next incarnation completes the claim with the same version. What was not
-  is sent again by its publisher. A view change: all open questions are asked anew, of the connection points that there
-  are then; one that is new knows nothing, and hears of the versions in the answers of the others.
-* A connection point that leaves hands its publications to another, when its own claims are complete. That one claims
-  them with the versions that they have, and takes only what is still there where it came from: a publication that was
-  replaced on its way is not.
+* Versions are unique (a counter and the slot), and only a higher version removes a publication. A delayed claim finds
+  the higher version in the replies and removes its own publication.
+* If B is published after A was acknowledged, every connection point knows A's version, so B's is higher. Of two
+  concurrent publications either may win, but the same one wins everywhere.
+* A reconnected publisher may retransmit to a second connection point while the first still processes the same
+  publications. The later sequence always wins: an earlier one that finds it is dropped, and a later one with a lower
+  version takes a new version.
+* The later sequence may be invisible, because it is undecided or another publisher has replaced it. So the earlier
+  claim pauses while the later claim is incomplete, and learns of that claim from FindKeys or FoundKeys. It continues if
+  the later one is refused or lost in a crash. A claim waits only for a sequence above all of its own, so claims cannot
+  deadlock.
+* Permission to replace is checked against the FoundKeys replies. If the key is replaced while they are in flight, the
+  claim queries again.
+* After a crash, decided claims are restored from disk and completed with the same versions. Publishers retransmit the
+  undecided publications. After a recovery or a membership change, all pending requests are sent again.
+* A departing connection point hands over its publications once its own claims are complete. The receiver claims them
+  with their existing versions, and keeps only those that the source still has, so a replaced one cannot reappear.
 
-The order in which two subscribers get such publications live may differ, as for any two publishers.
+Subscribers may still receive live publications from different publishers in different orders.
 """
 
 from __future__ import annotations
@@ -53,62 +47,58 @@ from cluster.connection_point.valid.valid import Key, ValidPublications
 from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, ReplacedValid, ReplaceValid
 
 SLOT_BITS = 11
-"""Of a version, for the slot that gave it; the rest is a count."""
+"""The low bits of a version hold the slot that assigned it. The remaining bits are a counter."""
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
 ASKED_AGAIN = 3
-"""Times that a claim asks again as others replace something under its key: it is not to wait for ever."""
+"""Maximum number of times a claim repeats its query because of concurrent replacements, to prevent starvation."""
 NOBODY: Key = ("", 0, 0)
-"""In place of a publication: the key is withdrawn."""
+"""The placeholder publication in a claim that withdraws a key."""
 
 Permits = Callable[[KeyHolder], bool]
 """Returns whether a publisher may replace or withdraw this publication."""
 Deny = Callable[[int, str], None]
-"""Takes the sequence of a publication that may not replace the one that is valid, and why."""
+"""Called with the sequence of a publication that is not permitted to replace the current one, and the reason."""
 
 
 @dataclass(slots=True)
 class Claim:
-    """Some publications that are to replace what is valid under their keys.
-
-    keys:    key -> the publication, or NOBODY.
-    source:  the connection point that hands them over, and still has them; None for new ones.
-    permits: which publications the publisher may replace; None: any. deny: is told of those that it may not.
-    query:   the number of the present question; 0 while its disk is waited for, or before the first.
-    waiting: the connection points that have not answered it.
-    found:   what they hold under the keys: (slot, holder).
-    decided: key -> version, once all have answered the first question. writing: portions of the journal that must be on
-             disk before others are told.
-    is_late: something was replaced under one of the keys since they were asked for, which `permits` has to see.
-    again:   how often they were asked for once more because of that.
-    contested: the keys under which a later publication of the publisher is being claimed elsewhere.
-    """
+    """An attempt to replace the valid publications under a set of replacing keys."""
 
     number: int
     keys: dict[str, Key]
     source: int | None = None
+    """The slot that is handing the publications over; None for new publications."""
     permits: Permits | None = None
     deny: Deny | None = None
     done: Callable[[], None] | None = None
     query: int = 0
+    """The id of the pending request; 0 before the first request and during a disk write."""
     asked_ms: int = 0
     waiting: set[int] = field(default_factory=set)
     found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
+    """By key: (slot, publication) from the FoundKeys replies."""
     decided: dict[str, int] = field(default_factory=dict)
+    """The version assigned to each key; empty while the claim is undecided."""
     writing: int = 0
+    """The number of disk writes that must finish before ReplaceValid is sent."""
     is_late: bool = False
+    """Whether a key was replaced during the query, so that the permission check needs a new query."""
     again: int = 0
     contested: set[str] = field(default_factory=set)
+    """The keys under which another connection point is claiming a later sequence of the same publisher."""
     is_paused: bool = False
     """Whether the claim waits for a contested key. It polls, because querying at once would flood the relay."""
 
 
 class Replacing:
-    """The claims of one connection point, and its answers to those of others.
+    """Runs one connection point's claims, and answers the claims of the others.
 
-    number: gives numbers for questions, ascending, that no earlier incarnation has used.
-    tell:   sends to connection points. tell_written: sends to one when what was written so far is on disk.
-    when_written: calls when what was written so far is on disk.
+    Args:
+        number: Returns ascending request ids that no earlier incarnation has used.
+        tell: Sends a message to the given slots.
+        tell_written: Sends a message to one slot once all earlier writes are on disk.
+        when_written: Runs a callback once all earlier writes are on disk.
     """
 
     def __init__(
@@ -127,29 +117,27 @@ class Replacing:
         self._tell_written = tell_written
         self._when_written = when_written
         self._others: tuple[int, ...] = ()
-        self._count = 0  # of the highest version heard of
-        self._claims: dict[int, Claim] = {}  # by number, ascending, those that are not complete
+        self._count = 0  # the counter of the highest version seen
+        self._claims: dict[int, Claim] = {}  # incomplete claims, in ascending order of number
         self._queries: dict[int, Claim] = {}
-        self._judged: dict[str, set[int]] = {}  # by key, the undecided claims with `permits`
+        self._judged: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
         self._underway: dict[tuple[str, str, int], set[int]] = {}
-        self._waiting: dict[int, list[Callable[[], None]]] = {}  # by claim, what is called when it is complete
+        self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
         self.now_ms = 0
         self.last = 0
-        """The number of the last claim."""
+        """The number of the most recent claim."""
         self.withdrawals = 0
-        """Claims that withdraw a key."""
+        """The number of incomplete claims that withdraw a key."""
 
     def __len__(self) -> int:
         return len(self._claims)
 
     @property
     def floor(self) -> int:
-        """All claims of this connection point with a lower version than this are complete."""
+        """The version below which all claims of this connection point are complete."""
         underway = [version for claim in self._claims.values() for version in claim.decided.values()]
         return min(underway, default=(self._count + 1) << SLOT_BITS)
-
-    # Claiming ---------------------------------------------------------------------------------------------------------
 
     def claim(
         self,
@@ -160,9 +148,10 @@ class Replacing:
         deny: Deny | None = None,
         done: Callable[[], None] | None = None,
     ) -> int:
-        """Begin a claim; return its number, for `when`. Its publications are in the store, undecided.
+        """Start a claim for undecided publications in the store; return its number for use with `when`.
 
-        done: called when it is complete, even if a recovery comes between.
+        Args:
+            done: Called when the claim is complete, even after a recovery.
         """
         number = self.last = self._number()
         claim = Claim(number, keys, source, permits, deny, done)
@@ -174,7 +163,7 @@ class Replacing:
         return number
 
     def restore(self) -> None:
-        """Take up the claims of an earlier incarnation: any of what it had decided may not be complete."""
+        """Recreate claims for all restored keys, because any of them may have been incomplete at the crash."""
         holders = self._store.holders()
         for first in range(0, len(holders), CLAIMED_AT_ONCE):
             some = holders[first : first + CLAIMED_AT_ONCE]
@@ -193,11 +182,11 @@ class Replacing:
             self._waiting.setdefault(number, []).append(action)
 
     def void(self) -> None:
-        """Forget the actions that wait, as a recovery begins: what they are about is asked for again."""
+        """Discard the `when` callbacks at the start of a recovery, after which their requests are retransmitted."""
         self._waiting.clear()
 
     def begin_anew(self, others: Iterable[int]) -> None:
-        """Ask all open questions of these connection points."""
+        """Set the peers, and send the current request of every incomplete claim again."""
         self._others = tuple(others)
         for claim in list(self._claims.values()):
             if not claim.decided:
@@ -218,7 +207,7 @@ class Replacing:
             self._underway.setdefault(origin, set()).add(claim.number)
 
     def _find(self, claim: Claim) -> None:
-        """Ask what there is under the keys."""
+        """Start or restart the claim's FindKeys phase."""
         claim.found = {}
         claim.is_late = claim.is_paused = False
         claim.contested.clear()
@@ -226,12 +215,12 @@ class Replacing:
             self._decide(claim)
 
     def _replace(self, claim: Claim) -> None:
-        """Have everything older forgotten; to be called when the versions are on disk."""
+        """Start the claim's ReplaceValid phase. Its versions must be on disk."""
         if not self._question(claim):
             self._complete(claim)
 
     def _question(self, claim: Claim) -> bool:
-        """Ask the others, if there are any."""
+        """Send the claim's request under a new id; return False if there are no peers."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
         claim.waiting = set(self._others)
@@ -251,7 +240,7 @@ class Replacing:
             self._tell(sorted(claim.waiting), question)
 
     def _decide(self, claim: Claim) -> None:
-        """Give the publications their versions, as all have answered; remove those that are not to be valid."""
+        """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
         if self._is_blocked(claim):
             claim.is_paused = True
             return
@@ -276,7 +265,7 @@ class Replacing:
             if self._store.is_undecided(place):
                 self._store.decide(place, version)
             else:
-                # A withdrawal, or it was withdrawn meanwhile, or its time is over: what is older is replaced as well.
+                # The publication is absent, withdrawn or expired, but it still removes older versions.
                 self._store.forget(key, version, place)
         if claim.decided:
             self._write(claim)
@@ -293,13 +282,13 @@ class Replacing:
         return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
 
     def _version(self, claim: Claim, key: str, place: Key) -> int:
-        """Return the version of a publication, 0 if it is not to be valid."""
+        """Return the version to assign to a publication, or 0 if the publication must be dropped."""
         held = claim.found.get(key, [])
         own = self._store.holder(key)
         if own is not None:
             held = [*held, (self._slot, own)]
         if claim.source is not None:
-            version = self._store.version(place)  # 0 if it is gone
+            version = self._store.version(place)  # 0 if it has been removed
             there = claim.source not in self._others or (claim.source, version) in [
                 (slot, one.version) for slot, one in held
             ]
@@ -317,7 +306,7 @@ class Replacing:
         return self._count << SLOT_BITS | self._slot
 
     def _write(self, claim: Claim) -> None:
-        """Tell the others when the versions are on disk."""
+        """Send ReplaceValid once the claim's versions are on disk."""
         self._queries.pop(claim.query, None)
         claim.query, claim.waiting = 0, set()
         claim.writing += 1
@@ -345,10 +334,8 @@ class Replacing:
             for action in self._waiting.pop(number):
                 action()
 
-    # What others say --------------------------------------------------------------------------------------------------
-
     def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceValid | ReplacedValid) -> None:
-        """Take a question or an answer of another connection point."""
+        """Handle a request or reply from another connection point."""
         match content:
             case FindKeys(query, keys, payloads, places):
                 holders = [(key, holder) for key in keys if (holder := self._store.holder(key)) is not None]
@@ -384,9 +371,9 @@ class Replacing:
                         self._complete(claim)
 
     def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
-        """Compare another connection point's claim with those of the same publisher here.
+        """Compare a peer's claim with the local claims of the same publisher.
 
-        Mark the undecided ones that are earlier; return the keys under which one is later.
+        Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
         """
         last = _last_sequence(places)
         contested = []
@@ -403,7 +390,7 @@ class Replacing:
         self._count = max(self._count, version >> SLOT_BITS)
 
     def _answered(self, query: int, sender: int) -> Claim | None:
-        """Return the claim that this is an answer to, None if it has come before."""
+        """Record a reply and return its claim, or None if the reply is stale or a duplicate."""
         claim = self._queries.get(query)
         if claim is None or sender not in claim.waiting:
             return None
@@ -411,10 +398,10 @@ class Replacing:
         return claim
 
     def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
-        """Forget what is older than another connection point's claim; return what is here and newer."""
+        """Delete the local publication if a peer's claim supersedes it; return it if its version is higher."""
         holder = self._store.holder(key)
         if holder is not None and holder.version < version and _is_followed(place, _place(holder)):
-            # Both are of one publisher, and the one here came later: it is to have the higher version.
+            # The same publisher sent the local publication later, so the local one needs the higher version.
             for claim in self._claims.values():
                 if claim.keys.get(key) == _place(holder) and key in claim.decided:
                     self._raise(claim, key)
@@ -423,7 +410,7 @@ class Replacing:
         return holder if holder is not None and holder.version > version else None
 
     def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
-        """Give way to a publication with a higher version, or take one above it if it came before."""
+        """Handle a peer's higher version: drop the local publication, or outbid an earlier one of its publisher."""
         self._hear(holder.version)
         place, version = claim.keys[key], claim.decided[key]
         if version > holder.version or self._store.version(place) != version:
@@ -434,7 +421,7 @@ class Replacing:
             self._store.remove(place)
 
     def _raise(self, claim: Claim, key: str) -> None:
-        """Take a version above all that are known, and tell everybody."""
+        """Assign the key a version above all known versions, and repeat ReplaceValid."""
         claim.decided[key] = self._next_version()
         self._store.decide(claim.keys[key], claim.decided[key])
         self._write(claim)
@@ -456,5 +443,5 @@ def _place(holder: KeyHolder) -> Key:
 
 
 def _is_followed(one: Key, other: Key) -> bool:
-    """Tell whether both are of one publisher, and it has sent the other one later."""
+    """Return whether `other` is a later publication from the same publisher instance as `one`."""
     return one[:2] == other[:2] and one[2] < other[2]

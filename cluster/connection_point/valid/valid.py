@@ -1,28 +1,20 @@
-"""The valid publications of one connection point: those published through it with `valid_for`, until their time is up.
+"""Stores and searches the valid publications that were published through one connection point.
 
-A publication is kept under (publisher, instance, sequence) from the moment it is accepted until it expires, its
-publisher withdraws it, or the matchers reject it. New subscriptions are given what they match of these (`initial.py`).
+A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
+matchers reject it. Searches return pages in that order. Each request carries its start key, so the store keeps no
+cursor between pages. Publications added during a search reach the subscription live.
 
-Order: a question is answered in the order of the keys, in pieces, and each piece says up to which key it goes. The
-connection point that asks sends that key with its next question, so nothing is remembered here between two pieces. What
-is added meanwhile was published after the question, and comes to the subscription live.
+A withdrawal can overtake a copy of the publication that is being retransmitted or handed over. The store therefore
+keeps tombstones for recent withdrawals, and ignores the publications that they name.
 
-The hard case is a publication that is withdrawn while a copy of it is still on its way here: sent again by a publisher
-that has changed its connection point, or handed over by a connection point that leaves. So the last withdrawals are
-remembered, and a publication that one of them names is not taken.
+A publication is written to the journal when it is settled, and acknowledged once it is on disk. Until then its
+publisher retransmits it after a crash. Handovers and withdrawals are also persisted before they are acknowledged.
 
-A crash of the connection point loses nothing that was promised. A publication is written to the slot's file
-(`journal.py`) when it is settled, and acknowledged when it is on disk; one that is not settled is sent again by its
-publisher. What another connection point hands over is on disk before that one is told so, and a withdrawal before the
-client gets Done. The next incarnation restores all of it.
+A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
+undecided publication, because that publication may yet be dropped.
 
-One that has a replacing key is *undecided* until all connection points have said what they have under it
-(`replacing.py`). Then it gets a version, and whatever is here under the key with a lower one is removed. Who searches
-waits at an undecided one, as its place among the others with the key is not known.
-
-Time: in memory, a publication expires at a time on the clock of Tick; on disk, at a time of day. If the clock of the
-day is set while no incarnation runs, the end moves by as much, but nothing becomes valid for longer than it was at
-first.
+Expiry uses the Tick clock in memory and wall-clock time on disk. Changing the system clock during downtime shifts the
+expiry, but the remaining time never exceeds the original time to live.
 """
 
 from __future__ import annotations
@@ -55,45 +47,41 @@ Key = tuple[str, int, int]
 
 WITHDRAWALS_REMEMBERED = 10_000
 EXPIRED_AT_ONCE = 2_000
-"""Removed in one go, about 10 ms; the rest later. What has expired is found by nobody, removed or not."""
+"""Maximum expired publications removed per call (about 10 ms). Searches skip those not yet removed."""
 KEPT_BYTES = 400
-"""What a publication costs beside its payload, about."""
+"""The approximate memory overhead of one stored publication."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None])
 
 
 @dataclass(slots=True)
 class Kept:
-    """A valid publication.
-
-    until_us, expires_ms: when it expires, by the time of day and on the clock of Tick; None: when it is withdrawn.
-    settled: it is matched, and no notification of it is on its way any more.
-    saved:   it is on disk, or about to be.
-    key:     what it replaces others under, "" for nothing. version: see `replacing.py`; 0 if it has none.
-    decided: it has its version, or needs none.
-    """
+    """A stored valid publication."""
 
     time_us: int
     until_us: int | None
+    """The wall-clock expiry time; None if the publication is valid until withdrawn."""
     expires_ms: int | None
+    """The expiry time on the Tick clock."""
     settled: bool
+    """Whether the publication has been matched and none of its notifications is still in flight."""
     payload: bytes
     saved: bool = False
+    """Whether the publication has been submitted to the journal."""
     key: str = ""
+    """The replacing key, or "" for none."""
     version: int = 0
     decided: bool = True
+    """False while a publication with a replacing key waits for its version."""
 
     @property
     def size(self) -> int:
-        """What it costs, in bytes."""
+        """The bytes that the publication counts against the store's limit."""
         return len(self.payload) + len(self.key) + KEPT_BYTES
 
 
 class ValidPublications:
-    """The store. Cost: O(log n) to add or remove; a step of a question is bounded by the caller.
-
-    write: has something written to the slot's file.
-    """
+    """A sorted store of valid publications, persisted through `write`. Adding and removing take O(log n)."""
 
     def __init__(self, settings: ValidSettings, write: Callable[[OfValid], None]) -> None:
         self._settings = settings
@@ -101,18 +89,16 @@ class ValidPublications:
         self._valid: SortedDict[Key, Kept] = SortedDict()
         self._expiring: SortedList[tuple[int, Key]] = SortedList()
         self._withdrawn: OrderedDict[Key, None] = OrderedDict()
-        self._holders: dict[str, Key] = {}  # by key, the decided publication
-        self._undecided: dict[str, dict[Key, None]] = {}  # by key, ordered sets
-        self._counts: Counter[str] = Counter()  # by user, where there are users
+        self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
+        self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
+        self._counts: Counter[str] = Counter()  # publications per user
         self._result_counts: Counter[str] = Counter()  # by `_result_kind`
         self._result_bytes: Counter[str] = Counter()
         self.bytes = 0
-        """Of all of them, KEPT_BYTES each included."""
         self.decisions = 0
-        """How many publications have ceased to be undecided."""
+        """The number of undecided publications decided or removed so far. Blocked searches retry when it grows."""
         self.followed: set[Key] = set()
-        """Those that were removed undecided, as a later one of their publisher came before them; whoever reads this
-        removes them."""
+        """Undecided publications that a later one from the same publisher removed. `Replacing` consumes the entries."""
 
     def __len__(self) -> int:
         return len(self._valid)
@@ -121,24 +107,25 @@ class ValidPublications:
         return key in self._valid
 
     def add(self, key: Key, valid: Kept, user_most: int | None = None) -> str | None:
-        """Keep a publication; return why not, if there is no room for it. One that is here already stays as it is.
+        """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 
-        user_most: how many its publisher's user may have.
+        Args:
+            user_most: The maximum number of valid publications for the publisher's user.
         """
         if key in self._valid or key in self._withdrawn:
             return None
         user = owner_of(key[0])
         if valid.key in self._holders and user_most is not None:
-            user_most += owner_of(self._holders[valid.key][0]) == user  # which it replaces
+            user_most += owner_of(self._holders[valid.key][0]) == user  # the replaced one does not count
         if user_most is not None and self._counts[user] >= user_most:
             return f"{user_most} publications of this user are valid at this connection point, as its role allows"
         most, most_bytes = self._settings.publications, self._settings.bytes
         kind = _result_kind(key[0])
         if valid.key in self._holders:
-            most += 1  # which it replaces
+            most += 1  # the replaced publication does not count
         elif kind and (4 * self._result_counts[kind] >= most or 4 * self._result_bytes[kind] >= most_bytes):
             return f"the results of {kind} take a quarter of the room for valid publications"
-        # A result that was not kept would leave an outdated one valid, such as an alarm that has ended.
+        # Rejecting a rule's new result would leave the outdated one valid, such as an alarm that has ended.
         if len(self._valid) >= most and not (kind and valid.key in self._holders):
             return f"{len(self._valid)} publications are valid at this connection point, the limit is {most}"
         if self.bytes + valid.size > most_bytes:
@@ -147,7 +134,7 @@ class ValidPublications:
         return None
 
     def take(self, key: Key, valid: Kept) -> None:
-        """Keep what another connection point has had, over the limits if need be: it was promised."""
+        """Store a handed-over publication. Limits do not apply, because it has already been acknowledged."""
         held = self._valid.get(key)
         if held is not None:
             held.settled = held.settled or valid.settled
@@ -157,8 +144,7 @@ class ValidPublications:
             self._save(key, valid)
 
     def take_undecided(self, key: Key, valid: Kept) -> bool:
-        """Take note of a publication with a replacing key that another connection point has had; return whether it is
-        new here, and so to be decided."""
+        """Store a handed-over publication with a replacing key; return whether it is new and so needs a claim."""
         if key in self._valid or key in self._withdrawn:
             return False
         valid.decided = False
@@ -173,7 +159,7 @@ class ValidPublications:
             )
 
     def restore(self, recovered: Recovered, now_us: int, now_ms: int) -> None:
-        """Take over what an earlier incarnation has saved. now_us: the time of day; now_ms: on the clock of Tick."""
+        """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
         for publisher, instance, sequence in recovered.withdrawals:
             self._withdrawn[publisher, instance, sequence] = None
         for publisher, instance, sequence, time_us, until_us, settled, payload, name, version in recovered.valid:
@@ -188,7 +174,7 @@ class ValidPublications:
             self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
 
     def begin(self, now_ms: int) -> None:
-        """Correct all times with the first Tick: until then publications were kept as if the time was 0."""
+        """Shift all expiry times at the first Tick, because they were computed with the clock at 0."""
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
             self._valid[key].expires_ms = expires_ms
@@ -212,7 +198,7 @@ class ValidPublications:
             self._result_bytes[kind] += step * valid.size
 
     def remove(self, key: Key) -> bool:
-        """Forget a publication; tell whether it was there."""
+        """Remove a publication from memory and disk; return whether it existed."""
         valid = self._valid.pop(key, None)
         if valid is None:
             return False
@@ -241,7 +227,7 @@ class ValidPublications:
         self.decisions += 1
 
     def decide(self, key: Key, version: int) -> None:
-        """Give a publication its version, which is above that of what it replaces here."""
+        """Assign a version to a publication, persist it, and remove the local publication that it replaces."""
         valid = self._valid[key]
         if not valid.decided:
             self._decided(key, valid)
@@ -252,7 +238,7 @@ class ValidPublications:
         self._save(key, valid)
 
     def forget(self, name: str, version: int, by: Key) -> None:
-        """Remove what has a replacing key and a lower version, and what the same publisher had sent before `by`."""
+        """Under the replacing key `name`, remove a lower version and the undecided predecessors of `by`."""
         holder = self._holders.get(name)
         if holder is not None and holder != by and self._valid[holder].version < version:
             self.remove(holder)
@@ -262,22 +248,21 @@ class ValidPublications:
                 self.followed.add(key)
 
     def is_followed(self, name: str, key: Key) -> bool:
-        """Tell whether the publisher has sent something later under this replacing key that is here."""
+        """Return whether the store has a later publication from the same publisher under the replacing key `name`."""
         others = (self._holders.get(name), *self._undecided.get(name, ()))
         return any(other is not None and other[:2] == key[:2] and other[2] > key[2] for other in others)
 
     def is_undecided(self, key: Key) -> bool:
-        """Tell whether a publication is here and has no version yet."""
         valid = self._valid.get(key)
         return valid is not None and not valid.decided
 
     def version(self, key: Key) -> int:
-        """Return a publication's version, 0 for one that has none or is not here."""
+        """Return a publication's version, or 0 if it has none or is not stored."""
         valid = self._valid.get(key)
         return 0 if valid is None else valid.version
 
     def holder(self, name: str) -> KeyHolder | None:
-        """Return the decided publication that has a replacing key."""
+        """Return the decided publication under the replacing key `name`, if any."""
         key = self._holders.get(name)
         if key is None:
             return None
@@ -285,11 +270,11 @@ class ValidPublications:
         return KeyHolder(valid.version, *key, valid.payload)
 
     def holders(self) -> list[tuple[str, Key, int]]:
-        """Return all decided publications that have a replacing key: (key, publication, version)."""
+        """Return (replacing key, publication, version) for every decided replacing key."""
         return [(name, key, self._valid[key].version) for name, key in self._holders.items()]
 
     def handed_over(self, key: Key) -> None:
-        """Remove a publication from disk, as another connection point has it on its own."""
+        """Delete a publication from disk once another connection point has persisted it. It stays in memory."""
         valid = self._valid.get(key)
         if valid is not None:
             self._unsave(key, valid)
@@ -300,10 +285,10 @@ class ValidPublications:
             self._write(RemoveValid(*key))
 
     def withdraw(self, publisher: str, instances: list[int] | None, sequence: int) -> list[int]:
-        """Forget a publisher's publications with this sequence, and never take them again. Return their instances.
+        """Remove a publisher's publications with this sequence and add tombstones; return the affected instances.
 
-        instances: the publisher's instances that are meant; None for all that have published something valid under this
-                   sequence.
+        Args:
+            instances: The publisher's instances; None for all that have a stored publication with this sequence.
         """
         if instances is None:
             known = self._instances(publisher)
@@ -320,7 +305,7 @@ class ValidPublications:
         return instances
 
     def _instances(self, publisher: str) -> list[int]:
-        """Return the instances of a publisher; one step for each of them, not for each publication."""
+        """Return a publisher's instances, with one index lookup per instance."""
         known: list[int] = []
         after: Key = (publisher, -1, 0)
         while True:
@@ -331,7 +316,7 @@ class ValidPublications:
             after = (publisher, following[1] + 1, -1)
 
     def origins(self, prefix: str) -> list[tuple[str, int]]:
-        """Return the publishers whose name begins so, with each of their instances; one step for each."""
+        """Return (publisher, instance) for all publishers whose name starts with the prefix."""
         found: list[tuple[str, int]] = []
         following: Key | None = next(self._valid.irange((prefix, -1, 0)), None)
         while following is not None and following[0].startswith(prefix):
@@ -340,24 +325,24 @@ class ValidPublications:
         return found
 
     def remove_all(self, publisher: str, instance: int) -> None:
-        """Forget all publications of one instance of a publisher."""
+        """Remove all publications of one publisher instance."""
         for key in list(self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
             self.remove(key)
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
-        """Take note that these are settled, and save them; tell whether any of them is kept."""
+        """Mark a range of sequences as settled and persist them; return whether any of them is stored."""
         kept = False
         for key in self._valid.irange((publisher, instance, first), (publisher, instance, last)):
             kept = True
             valid = self._valid[key]
             if valid.key and not valid.settled:
-                valid.saved = False  # it was saved when it was decided
+                valid.saved = False  # the record written when it was decided must be updated
             valid.settled = True
             self._save(key, valid)
         return kept
 
     def expire(self, now_ms: int) -> int:
-        """Forget what is not valid any more, EXPIRED_AT_ONCE at most; return how many."""
+        """Remove up to EXPIRED_AT_ONCE expired publications; return how many were removed."""
         count = 0
         while self._expiring and self._expiring[0][0] <= now_ms and count < EXPIRED_AT_ONCE:
             self.remove(self._expiring[0][1])
@@ -365,7 +350,7 @@ class ValidPublications:
         return count
 
     def entries(self, after: Key | None, now_ms: int) -> Iterator[tuple[Key, Kept]]:
-        """Yield what is valid, by key, behind `after`. Nothing may be added or removed meanwhile."""
+        """Yield the unexpired publications after a key, in key order. Do not modify the store while iterating."""
         keys = self._valid if after is None else self._valid.irange(after, inclusive=(False, False))
         for key in keys:
             valid = self._valid[key]
@@ -373,7 +358,7 @@ class ValidPublications:
                 yield key, valid
 
     def check(self) -> None:
-        """Assert every invariant; costly, for tests."""
+        """Assert the store's invariants. This is slow and meant for tests."""
         assert self.bytes == sum(valid.size for valid in self._valid.values())
         expiring = [(valid.expires_ms, key) for key, valid in self._valid.items() if valid.expires_ms is not None]
         assert sorted(expiring) == list(self._expiring)
@@ -388,18 +373,14 @@ class ValidPublications:
 
 
 class ValidSearch:
-    """The search for one answer to a question, a step at a time.
-
-    after: the key that was looked at last, or after which the question begins; None for the beginning.
-    found: what matches, by key. ended: no publication is left to look at. waits: the next one is undecided.
-    cost:  what looking at a publication costs, as a multiple of what it costs with a small filter.
-    """
+    """An incremental search that produces one page of the valid publications that match a filter."""
 
     def __init__(
         self, form: NormalForm, after: Key | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
     ) -> None:
         self._form = form
         self.cost = cost
+        """The cost of evaluating the filter once, relative to a small filter."""
         self.after = after
         self._most = most
         self._bytes_left = most_bytes
@@ -407,14 +388,15 @@ class ValidSearch:
         self.found: list[ValidPublication] = []
         self.ended = False
         self.waits = False
+        """Whether the search is blocked at an undecided publication."""
 
     @property
     def full(self) -> bool:
-        """Whether it is to be sent: nothing more fits, or there is nothing more, or it has taken long."""
+        """Whether the page is ready to send, because the search has ended or reached a size or scan limit."""
         return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
 
     def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
-        """Look at some publications; return what it cost."""
+        """Evaluate the filter on up to `looks` publications; return the cost."""
         count = 0
         self.waits = False
         for key, valid in store.entries(self.after, now_ms):
@@ -435,9 +417,9 @@ class ValidSearch:
 
 
 def _result_kind(publisher: str) -> str:
-    """Return whose room a result takes; "" for a client's publication.
+    """Return the quota class of a rule's result, or "" for a client's publication.
 
-    Any subscriber can begin a shared rule, so these must not use up the room of defined conditions, or of clients.
+    Any subscriber can start a shared rule, so shared rules must not use up the capacity for conditions or clients.
     """
     if not publisher.startswith(PUBLISHER_PREFIX):
         return ""
@@ -445,7 +427,7 @@ def _result_kind(publisher: str) -> str:
 
 
 def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
-    """Return a publication as connection points tell each other of it."""
+    """Convert a stored publication to the form sent between connection points."""
     left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
     return ValidPublication(
         *key, valid.time_us, valid.until_us, left_ms, valid.settled, valid.payload, valid.key, valid.version
@@ -453,7 +435,7 @@ def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
 
 
 def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
-    """Return what `outward` has made a message of."""
+    """Convert a publication received from another connection point to its stored form."""
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms
     kept = Kept(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
@@ -461,7 +443,7 @@ def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
 
 
 def well_formed(payload: bytes, limits: ClientLimits) -> bool:
-    """Tell whether the matchers will take the publication: the definition of `index/batch.py`, in Python."""
+    """Return whether the matchers will accept the payload. This mirrors the validation in `index/batch.py`."""
     try:
         attributes = _attributes.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError):
@@ -470,7 +452,7 @@ def well_formed(payload: bytes, limits: ClientLimits) -> bool:
 
 
 def _named(payload: bytes) -> int:
-    """Return the attributes that the map names, those that it names twice included."""
+    """Return the entry count in a MessagePack map's header, which includes duplicate names."""
     first = payload[0]
     if first & 0xF0 == 0x80:
         return first & 0x0F

@@ -1,19 +1,16 @@
-"""Questions and answers between connection points about valid publications. Each connection point keeps those that were
-published through it; these are the questions:
+"""Sends and answers the requests about valid publications between connection points.
 
-    FindValid      Which of yours match this filter? Asked for a new subscription that is to get them (`initial.py`).
-                   The answers come in pieces; several questions are answered side by side, a few publications a turn.
-    WithdrawValid  Forget this publication. Asked when a client unpublishes it; the client gets Done when no connection
-                   point has it any more.
-    TakeValid      Keep these from now on. Asked by a connection point that is to leave, when its last client has gone.
-    FindKeys, ReplaceValid    What have you under these keys? Forget what is older. See `replacing.py`.
+    FindValid      Return one page of the publications that match a new subscription's filter (`initial.py`).
+    WithdrawValid  Delete an unpublished publication. The client gets Done when all connection points have replied.
+    TakeValid      Store these publications. A departing connection point sends this after its last client has gone.
+    FindKeys, ReplaceValid    The two phases of replacing a publication (`replacing.py`).
 
-They are relayed by an access point, and any of them may be lost: a question without an answer is asked again after
-ASK_AGAIN_MS, and answering it twice does no harm. When connection points come or go, and after a recovery, all open
-questions are asked anew, as publications may have moved from one connection point to another.
+The peer channel delivers these messages reliably, so they have no timeouts. After a recovery or a membership change,
+all pending requests are sent again, because a peer may have lost them or publications may have moved. All requests are
+idempotent.
 
-An answer that promises something is sent only when it is on disk: that a publication is withdrawn, or taken over. A
-connection point that leaves waits until its file holds no publication that others have taken over.
+Withdrawals and handovers are acknowledged only once they are on disk. A departing connection point also waits until the
+publications that it has handed over are deleted from its own disk.
 """
 
 from __future__ import annotations
@@ -57,31 +54,29 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 RETRY_MS = 1_000
 """The pause before a handover that all peers have refused is attempted again."""
 LOOKS = 200
-"""Publications looked at in a turn, for all questions; about 5 us each for a small filter, and as much more for every
-LOOKS_BYTES of its normal form."""
+"""The search budget per step: publications scanned with a small filter, at about 5 us each."""
 LOOKS_BYTES = 500
+"""A filter costs one more unit of the LOOKS budget for each multiple of this size."""
 PIECE = 256
 PIECE_BYTES = 32 << 10
-"""In one answer, as far as the last publication does not go over it."""
+"""The payload size at which a page of search results or a handover batch is full."""
 PIECE_LOOKS = 20_000
-"""Then what was found is sent, so that whoever asks hears something."""
+"""The number of publications scanned after which a page is sent even if it is not full."""
 WITHDRAWALS_UNDERWAY = 1024
 JUDGED_AT_ONCE = 16
-"""Publications of a user with a permission that are to replace others: these are sent here, to be judged."""
+"""Maximum keys in a claim that needs a permission check, because the replies then include payloads."""
 
 SendTo = Callable[[int, AboutValid], None]
 Asker = tuple[int, int]
-"""A session's number and the client's number of a subscription there."""
+"""(session number, subscription number)."""
 
 
 @dataclass(slots=True)
 class Withdrawal:
-    """A publication that a client has unpublished, until all connection points have forgotten it.
+    """An unpublish request that is waiting for replies from other connection points.
 
-    instances: the publisher's instances that have published something valid under this sequence. None while that is
-               being asked; `found` has those known so far. Then all connection points are told the instances, as a
-               publication may be on its way from one to another.
-    waiting:   the connection points that have not answered.
+    If the publisher's instance is unknown, a first round collects the instances in `found`. A second round sends them
+    to all connection points, because the publication may be in transit between two of them.
     """
 
     session: int
@@ -95,25 +90,20 @@ class Withdrawal:
 
 @dataclass(slots=True)
 class ValidHandover:
-    """The valid publications of a connection point that leaves, on their way to another.
-
-    receiver: the connection point that is asked to take them; refused: those that are to leave as well.
-    after:    everything up to this key is taken. chunk: what is on its way, under the number `query` (0: nothing is).
-    """
+    """The progress of transferring a departing connection point's valid publications to another."""
 
     receiver: int
     refused: set[int] = field(default_factory=set)
+    """The slots that have refused the handover because they are departing too."""
     after: Key | None = None
+    """The last key that the receiver has acknowledged."""
     query: int = 0
     chunk: list[tuple[Key, Kept]] = field(default_factory=list)
     retry_ms: int | None = None
 
 
 class Validity:
-    """Keeps this connection point's valid publications, asks the others, and answers them.
-
-    send: puts a message on the lane to an access point. _written: the journal's last portion with a valid publication.
-    """
+    """Owns a connection point's valid publications, and exchanges requests about them with its peers."""
 
     def __init__(self, slot: int, incarnation: int, config: Config, send: SendTo, journal: Journal) -> None:
         self._slot = slot
@@ -122,32 +112,32 @@ class Validity:
         self._send = send
         self._journal = journal
         self._written = 0
+        """The journal batch that contains the store's latest write."""
         self.store = ValidPublications(config.valid, self._write)
         self.replacing = Replacing(
             slot, self.store, self._new_number, self._tell, self._tell_when_written, self._when_written
         )
         self.now_ms = 0
-        self._slots: tuple[int, ...] = ()  # the connection points to ask, this one included
-        self._silent = False  # in a recovery: nothing is sent
+        self._slots: tuple[int, ...] = ()  # the connection points to query, including this one
+        self._silent = False  # True during a recovery, when nothing is sent
         self._next_query = first_number(incarnation)
-        self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # with the slot that is asked
+        self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}
-        self._pieces: dict[tuple[int, int], ValidSearch] = {}  # (slot that asks, its query) -> the answer in the making
-        self._held_up: dict[tuple[int, int], ValidSearch] = {}  # those that wait at an undecided publication
-        self._decisions = 0  # up to which these have waited
-        self._floors: dict[int, int] = {}  # by slot, what `FoundValid.floor` last said
+        self._pieces: dict[tuple[int, int], ValidSearch] = {}  # running searches, by (requester's slot, request id)
+        self._held_up: dict[tuple[int, int], ValidSearch] = {}  # searches blocked at an undecided publication
+        self._decisions = 0  # `store.decisions` when the blocked searches were last retried
+        self._floors: dict[int, int] = {}  # by slot, the highest `FoundValid.floor` received
         self._withdrawals: dict[int, Withdrawal] = {}
         self._handover: ValidHandover | None = None
-        self._left = False  # everything is handed over
+        self._left = False  # whether the handover is complete
         self.found: set[Asker] = set()
-        """The subscriptions for which an answer has come; whoever reads this clears it."""
+        """The subscriptions that have new results or need to request a page. The consumer clears this set."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
-        """(connection, answer) to the requests to unpublish that are done; whoever reads this clears it."""
+        """(connection, reply) for each finished unpublish request. The consumer clears this list."""
         names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
         self.counters = dict.fromkeys(names, 0)
 
     def gauges(self) -> dict[str, int]:
-        """Return the counters, and what is held at the moment."""
         return self.counters | {
             "valid_publications": len(self.store),
             "valid_bytes": self.store.bytes,
@@ -158,7 +148,7 @@ class Validity:
             + len(self.replacing),
         }
 
-    # The slot's file ----------------------------------------------------------------------------------------------
+    # Persistence --------------------------------------------------------------------------------------------------
 
     def _write(self, write: OfValid) -> None:
         self._journal.write(write)
@@ -168,19 +158,19 @@ class Validity:
         self._journal.when(self._written, action)
 
     def when(self, portion: int, claim: int, action: Callable[[], None]) -> None:
-        """Call the action when that portion of the journal is on disk and all claims up to this number are complete.
+        """Run the action once the journal batch `portion` is on disk and all claims up to `claim` are complete.
 
-        After a recovery it is not called if the claims were not complete before.
+        The action is discarded if a recovery begins before the claims are complete.
         """
         self.replacing.when(claim, partial(self._journal.when, portion, action))
 
     def restore(self, recovered: Recovered, now_us: int) -> None:
-        """Take over what an earlier incarnation has kept. now_us: the time of day, microseconds since 1970."""
+        """Restore the persisted publications and their claims. `now_us` is wall-clock time."""
         self.store.restore(recovered, now_us, self.now_ms)
         self.replacing.restore()
         self.counters["valid_restored"] += len(self.store)
 
-    # What comes in ------------------------------------------------------------------------------------------------
+    # Publishing ---------------------------------------------------------------------------------------------------
 
     def keep(
         self,
@@ -195,12 +185,13 @@ class Validity:
         deny: Deny | None = None,
         user_most: int | None = None,
     ) -> list[tuple[int, str]]:
-        """Keep publications; return (sequence, reason) of those for which there is no room.
+        """Store a batch of valid publications; return (sequence, reason) for each one that exceeds a limit.
 
-        keys: the replacing key of each, "" for none. They replace what is valid when the claim `replacing.last` is
-              complete. permits: which publications the publisher may replace; None: all. deny: is told of
-              those that it may not replace.
-        user_most: how many the publisher's user may have.
+        Args:
+            keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
+            permits: Checks whether the publisher may replace a publication; None allows all.
+            deny: Called for each publication that fails that check.
+            user_most: The maximum number of valid publications for the publisher's user.
         """
         until_us: int | None = None
         expires_ms: int | None = None
@@ -220,7 +211,7 @@ class Validity:
             if keys and keys[place]:
                 kept.key, kept.decided = keys[place], False
                 if self.store.is_followed(kept.key, key):
-                    continue  # it is sent again, and had been replaced
+                    continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store
             why_not = reason or self.store.add(key, kept, user_most)
             if why_not is None:
@@ -239,32 +230,32 @@ class Validity:
         return not_kept
 
     def settle(self, publisher: str, instance: int, first: int, last: int, rejected: Iterable[int]) -> int:
-        """Take note that the matchers have taken, or rejected, the publisher's publications from `first` to `last`.
+        """Mark the sequences from `first` to `last` as settled, and remove those that the matchers rejected.
 
-        Returns the portion of the journal that must be on disk before the publisher is told; 0 for none.
+        Return the journal batch that must be on disk before they are acknowledged, or 0 for none.
         """
         for sequence in rejected:
             self.store.remove((publisher, instance, sequence))
         return self._written if self.store.settle(publisher, instance, first, last) else 0
 
-    # Asking -------------------------------------------------------------------------------------------------------
+    # Queries ------------------------------------------------------------------------------------------------------
 
     def view(self, slots: Iterable[int]) -> None:
-        """Take note of the connection points there are."""
+        """Set the connection points to query, and restart all pending requests if that set has changed."""
         slots = tuple(sorted({*slots, self._slot}))
         if slots != self._slots:
             self._slots = slots
             self._begin_anew()
 
     def silence(self) -> None:
-        """Ask and answer nothing until `go_on`, as a recovery has begun."""
+        """Drop the running searches at the start of a recovery, and send nothing until `go_on`."""
         self._silent = True
         self._pieces.clear()
         self._held_up.clear()
         self.replacing.void()
 
     def go_on(self) -> None:
-        """Ask all open questions anew, as the recovery is over."""
+        """Restart all pending requests after a recovery."""
         self._silent = False
         self._begin_anew()
 
@@ -283,13 +274,13 @@ class Validity:
             self.leave()
 
     def ask(self, session: int, initial: Initial) -> None:
-        """Begin to look for what a new subscription is to be given; the matchers must hold the subscription already."""
+        """Start the search for a new subscription's valid publications. The matchers must have the subscription."""
         initial.ask(self._slots, self._floors)
         self._asking[session, initial.number] = initial
         self.found.add((session, initial.number))
 
     def ask_more(self, session: int, initial: Initial) -> None:
-        """Ask the connection points whose last piece is used up for their next one."""
+        """Request the next page from each connection point whose previous page has been consumed."""
         if self._silent:
             return
         for slot, part in initial.due():
@@ -310,7 +301,7 @@ class Validity:
             self._tell([slot], question)
 
     def forget(self, session: int, initial: Initial) -> None:
-        """Stop looking for this subscription: it has everything, or is closed."""
+        """Stop the search for a subscription that has received all results or has been closed."""
         self._asking.pop((session, initial.number), None)
         self.found.discard((session, initial.number))
         for query in initial.queries():
@@ -327,19 +318,16 @@ class Validity:
 
     @property
     def full(self) -> bool:
-        """Whether clients that want to unpublish have to wait until earlier requests are done."""
+        """Whether new unpublish requests must wait because too many are pending."""
         return len(self._withdrawals) + self.replacing.withdrawals >= WITHDRAWALS_UNDERWAY
 
     def unpublish(self, session: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
-        """Withdraw a publication everywhere; `withdrawn` has it when that is done. instance: None for any."""
+        """Withdraw a publication cluster-wide, then add the reply to `withdrawn`. An instance of None means any."""
         instances = None if instance is None else [instance]
         self._begin(session, request, publisher, instances, sequence, set())
 
     def unpublish_key(self, connection: int, request: int, key: str, permits: Permits | None) -> None:
-        """Withdraw what is valid under a replacing key; `withdrawn` has the answer when that is done.
-
-        permits: returns whether the client may withdraw it; if not, it stays.
-        """
+        """Withdraw the publication under a replacing key if `permits` allows it, then add the reply to `withdrawn`."""
         answer: Done | Refused = Done(request)
 
         def deny(_: int, reason: str) -> None:
@@ -371,7 +359,7 @@ class Validity:
         self._tell(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
-        """Go on with a withdrawal that all connection points have answered."""
+        """Start a withdrawal's second round or finish the withdrawal, once all peers have replied."""
         if one.instances is None and one.found:
             self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
         else:
@@ -383,8 +371,10 @@ class Validity:
     # Leaving ------------------------------------------------------------------------------------------------------
 
     def leave(self) -> bool:
-        """Hand all valid publications to another connection point; return whether that is done. Add none from here
-        on."""
+        """Start or continue handing over all valid publications; return whether the handover is complete.
+
+        No publications may be added after the first call.
+        """
         others = [slot for slot in self._slots if slot != self._slot]
         if len(self.replacing):
             return False
@@ -396,12 +386,12 @@ class Validity:
         return False
 
     def stay(self) -> None:
-        """Stop handing publications over, as this connection point stays after all."""
+        """Cancel the handover, because this connection point is no longer departing."""
         self._handover = None
         self._left = False
 
     def _hand_over(self) -> None:
-        """Send the next publications; set `_left` if there are none."""
+        """Send the next batch of publications, or finish the handover if none remain."""
         handover = self._handover
         assert handover is not None, "nobody leaves"
         handover.chunk = list(islice(self.store.entries(handover.after, self.now_ms), PIECE))
@@ -434,17 +424,17 @@ class Validity:
             handover.after, handover.query = None, 0
             staying = [slot for slot in self._slots if slot != self._slot and slot not in handover.refused]
             if not staying:
-                # All are to leave: others are to come, or some of these will stay after all. Asked again in a while.
+                # All peers are departing. Retry later: a connection point may join, or cancel its departure.
                 handover.refused.clear()
                 handover.retry_ms = self.now_ms + RETRY_MS
                 return
             handover.receiver = staying[0]
         self._hand_over()
 
-    # What others say ----------------------------------------------------------------------------------------------
+    # Messages from peers ------------------------------------------------------------------------------------------
 
     def received(self, sender: int, content: AboutValid, *, leaving: bool) -> None:
-        """Take a question or an answer of another connection point. leaving: this one is to leave."""
+        """Handle a peer's request or reply. If `leaving` is set, refuse handovers."""
         match content:
             case FindValid():
                 self._find(sender, content)
@@ -469,7 +459,7 @@ class Validity:
                 self.replacing.received(sender, content)
 
     def _take(self, sender: int, question: TakeValid, *, leaving: bool) -> None:
-        """Keep what another connection point hands over, and say so when it is decided and on disk."""
+        """Store handed-over publications, and acknowledge them once they are decided and on disk."""
         keys: dict[str, Key] = {}
         for one in () if leaving else question.publications:
             place, kept = inward(one, self.now_ms)
@@ -500,15 +490,15 @@ class Validity:
         self._floors[slot] = max(self._floors.get(slot, 0), answer.floor)
         self.found.add(asker)
 
-    # Rounds -------------------------------------------------------------------------------------------------------
+    # Periodic work ------------------------------------------------------------------------------------------------
 
     @property
     def busy(self) -> bool:
-        """Whether some question is not answered yet, so that `step` has work."""
+        """Whether `step` has a search to advance."""
         return bool(self._pieces)
 
     def step(self) -> None:
-        """Look at the next few publications for the questions that are open, each in its turn."""
+        """Advance the running searches round-robin within the LOOKS budget, and send the finished pages."""
         if self._decisions != self.store.decisions:
             self._decisions = self.store.decisions
             self._pieces |= self._held_up
@@ -519,7 +509,7 @@ class Validity:
             piece = self._pieces.pop(key)
             left -= piece.step(self.store, self.now_ms, max(left // (piece.cost * (1 + len(self._pieces))), 1))
             if not piece.full:
-                (self._held_up if piece.waits else self._pieces)[key] = piece  # behind the others
+                (self._held_up if piece.waits else self._pieces)[key] = piece  # requeue at the back
                 continue
             sender, query = key
             answer = FoundValid(query, piece.found, piece.after, piece.ended, self.replacing.floor)
@@ -529,7 +519,7 @@ class Validity:
                 self._tell([sender], answer)
 
     def tick(self, now_ms: int) -> None:
-        """Forget what has expired, and ask again what was not answered."""
+        """Remove expired publications, and retry paused claims and refused handovers."""
         if not self.now_ms:
             self.store.begin(now_ms)
         self.now_ms = now_ms
