@@ -1,4 +1,4 @@
-"""The parts of a connection point, put together. Each is given the others that it uses, so it is made after them."""
+"""Constructs the parts of a connection point in dependency order."""
 
 from __future__ import annotations
 
@@ -58,15 +58,16 @@ ANSWERED_KEPT = 4096
 
 
 class Parts:
-    """All parts but those that pass on what comes in: `client_requests.py`, `peer_messages.py`, `turns.py`.
+    """All parts of a connection point except the dispatchers (`client_requests.py`, `peer_messages.py`, `turns.py`).
 
-    gone: called with a connection that is no more, which may still have its session.
+    Args:
+        gone: Called with each closed connection, which may still have a session attached.
     """
 
     def __init__(
         self, slot: int, incarnation: int, config: Config, key: bytes, gone: Callable[[Connection], None]
     ) -> None:
-        # State that several parts use.
+        # Shared state.
         clock = self.clock = Clock()
         membership = self.membership = Membership(slot)
         table = self.table = ClientTable()
@@ -83,13 +84,13 @@ class Parts:
         self.answered: deque[int] = deque(maxlen=ANSWERED_KEPT)
         """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
 
-        # State on disk.
+        # Persistent state.
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
         folds = self.folds = Folds(clock, membership, table, out, counters, config, journal)
         resumption = self.fold_resumption = FoldResumption(table, folds)
 
-        # From clients to access points.
+        # The path from clients to access points.
         self.payloads = payload_reader(config)
         validity = self.validity = Validity(slot, incarnation, config, channel.send, journal)
         forwarder = self.forwarder = Forwarder(out)
@@ -108,7 +109,7 @@ class Parts:
         )
         changes = self.changes = Changes(membership, table, out, incarnation, forwarder)
 
-        # Connections and sessions: how they begin, move to another connection point, and end.
+        # The lifecycle and migration of connections and sessions.
         connections = self.connections = Connections(
             config, clock, table, out, counters, gate, drop_reports, publication_intake.report_deferred, gone
         )
@@ -182,7 +183,7 @@ class Parts:
             departure,
         )
 
-        # What clients subscribe to, and what they are sent.
+        # Subscriptions and notification delivery.
         self.filter_work = FilterWork(clock, table, counters)
         parsing = self.filter_parsing = FilterParsing(out, receive_permissions.limits)
         self.barrier = MatcherBarrier(membership, changes, sessions)

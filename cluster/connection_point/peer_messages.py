@@ -1,4 +1,4 @@
-"""Passes each message of another slice, or of the coordinator, to the part that it concerns."""
+"""Dispatches messages from other slices and the coordinator to the parts of a connection point."""
 
 from __future__ import annotations
 
@@ -68,8 +68,12 @@ from cluster.wire.frames import Bye
 
 
 class PeerMessages:
-    """The switch from messages to parts. retire: called with the epoch when a view change is over. forwarded: with what
-    another connection point says about MQTT clients."""
+    """The dispatcher for messages from other slices and the coordinator.
+
+    Args:
+        retire: Called with the epoch when a view change has ended.
+        forwarded: Called with the sender's slot and each relayed message about MQTT clients or broker metrics.
+    """
 
     def __init__(
         self,
@@ -93,14 +97,13 @@ class PeerMessages:
         self._forwarded = forwarded
 
     def take(self, peer: Peer, message: Message) -> None:
-        """Do what the message says."""
         parts, view_changes = self._parts, self._view_changes
         if (
             self._membership.recovering
             and self._membership.view is not None
             and isinstance(message, Prepare | Commit | Abort)
         ):
-            # The coordinator changes the view, so the recovery is over: Resume was lost as an earlier incarnation died.
+            # A view change implies that the recovery has ended. Resume was lost when an earlier incarnation died.
             self._resume(self._membership.view.epoch)
         match message:
             case Deliver():
@@ -158,7 +161,7 @@ class PeerMessages:
                 self._out.append(ServeClients())
             case SessionTaken(client, same_instance):
                 session = self._table.sessions.get(client & SESSION_MASK)
-                # A client that was asked to move has two sessions for a while and closes this one itself.
+                # A moving client briefly has two sessions, and closes the old one itself.
                 moves = parts.client_departure.moving is not None and same_instance
                 if (
                     session is not None
@@ -176,7 +179,7 @@ class PeerMessages:
             case ListUsage():
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():
-                parts.login.stops = True  # or clients that are sent away would be back before the port is closed
+                parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 for connection in list(self._table.connections.values()):
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
             case _:
@@ -185,7 +188,7 @@ class PeerMessages:
                 )
 
     def go_on_reading(self, connection: Connection | None) -> None:
-        """Handle what a client has sent while its login was not decided."""
+        """Process the frames that a client sent while its login was pending."""
         if connection is not None and connection.backlog:
             self._turns.work(connection)
 
@@ -195,7 +198,6 @@ class PeerMessages:
             self._relayed(sender, content)
 
     def _relayed(self, sender: int, content: Relayed) -> None:
-        """Take what another connection point says."""
         parts = self._parts
         match content:
             case FromClient() | ToClient() | AskBrokerMetrics() | BrokerMetrics():

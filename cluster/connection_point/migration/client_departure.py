@@ -1,15 +1,12 @@
-"""A connection point that is to leave lets no new clients in, and asks its clients to move to others.
+"""Moves the clients of a departing connection point to other connection points.
 
-It asks a few clients at a time, and the next when these have all their subscriptions elsewhere. If all clients restored
-their subscriptions at once, their new connection points would be so busy that publications came late. There is no
-hurry: while a client moves, both connection points serve it. A client that does not move delays the others by
-PATIENCE_MS.
+Clients are asked to move in batches, because restoring all subscriptions at once would delay publications at the new
+connection points. Both connection points serve a client while it moves.
 
-A client that has moved is disconnected here after a view change that began later than its move: then everything that
-was on its way to it has come. When the last client has gone, the coordinator makes a view without this connection
-point.
+A client that has moved is disconnected only after a view change that began after its move, because all notifications in
+flight to it have arrived by then. When the last client has gone, the coordinator removes this connection point.
 
-Durable sessions are sent by `session_sender.py` instead.
+Durable sessions are migrated by `session_sender.py` instead.
 """
 
 from __future__ import annotations
@@ -28,23 +25,13 @@ from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
 from cluster.wire import frames
 
 MOVING_AT_ONCE = 500
-"""Clients that have been asked and have not moved, and the subscriptions that they hold; one client may go over it."""
+"""Maximum number of clients plus their subscriptions that move at once. A single larger client moves alone."""
 PATIENCE_MS = 1000
-"""So long is waited for one of them before others are asked."""
+"""How long a client that was asked to move counts against MOVING_AT_ONCE."""
 
 
 class ClientDeparture:
-    """Asks clients to move, and tells the coordinator when they have.
-
-    moving:    addresses that the clients are to move to; None as long as this connection point is not to leave.
-    _stays:    it stays after all, and lets clients in again once the durable sessions that are on their way have gone.
-    _asked:    the number of the coordinator's request (MoveClients).
-    _to_ask:   the sessions that have not been asked to move, each with its place among all.
-    _going:    sessions that were asked and have not moved: until when the next ones wait for them, and how much of
-               MOVING_AT_ONCE they take.
-    _ended_by: an epoch, and the exit points that have begun it.
-    _flushed:  sessions that had moved before the present view change began.
-    """
+    """Asks clients to move, and reports their progress to the coordinator."""
 
     def __init__(
         self,
@@ -63,42 +50,47 @@ class ClientDeparture:
         self._validity = validity
         self._session_sender: SessionSender | None = None
         self._stays = False
+        """Whether the departure is cancelled, but frozen durable sessions must still finish migrating."""
         self.moving: list[str] | None = None
+        """The addresses to redirect clients to; None unless this connection point is departing."""
         self._asked = 0
+        """The id of the coordinator's MoveClients request."""
         self._to_ask: deque[tuple[int, int]] = deque()
+        """(session number, index for round-robin addresses) of the clients not yet asked to move."""
         self._going: dict[int, tuple[int, int]] = {}
+        """By session number: (deadline in ms, share of MOVING_AT_ONCE) of the clients that are moving."""
         self._ended_by: tuple[int, set[int]] = (0, set())
+        """An epoch, and the exit points that have sent EpochEnd for it."""
         self._flushed: set[int] = set()
+        """The sessions that had moved before the current view change began."""
 
     def with_sessions(self, session_sender: SessionSender) -> None:
-        """Set what sends the durable sessions; it needs parts that are made later."""
+        """Set the session sender, which is constructed later because of a circular dependency."""
         self._session_sender = session_sender
 
     @property
     def session_sender(self) -> SessionSender:
-        """What sends the durable sessions."""
         assert self._session_sender is not None, "not put together"
         return self._session_sender
 
     def move_clients(self, addresses: list[str], number: int) -> None:
-        """Ask the clients to move to these addresses, each in turn to another one first: they try them in order."""
+        """Start redirecting clients. The address list is rotated for each client to spread the load."""
         self._asked = number
         self._stays = False
         if self.moving != addresses:
             self.moving = addresses
-            # Durable sessions are handed over by us, and their clients sent after them.
+            # Clients with a durable session are redirected later, by the session sender.
             ordinary = [number for number, session in self._table.sessions.items() if session.durable is None]
             self._to_ask = deque((number, place) for place, number in enumerate(ordinary))
             self._going = {}
         self.see_emptied()
 
     def tick(self) -> None:
-        """Ask further clients, as some of those before may never move."""
+        """Ask more clients to move, in case earlier ones have timed out."""
         if self._to_ask and self.moving is not None and not self._stays:
             self._ask(self.moving)
 
     def _ask(self, addresses: list[str]) -> None:
-        """Ask as many further clients as those before leave room for."""
         sessions, now_ms = self._table.sessions, self._clock.now_ms
         for number, (until_ms, _) in list(self._going.items()):
             session = sessions.get(number)
@@ -120,33 +112,33 @@ class ClientDeparture:
 
     @property
     def takes_none(self) -> bool:
-        """Whether this connection point refuses durable sessions that want to move here."""
+        """Whether this connection point refuses incoming session migrations."""
         return self.moving is not None or self.session_sender.settled
 
     def stay(self) -> None:
-        """Let this connection point stay after all."""
+        """Cancel the departure. Durable sessions that are already frozen still migrate."""
         self.session_sender.stay()
         self._stays = self.moving is not None and self.session_sender.underway
         if not self._stays:
             self.moving = None
 
     def ended(self, session: Session) -> None:
-        """Take note that a durable session has ended."""
+        """Remove an ended durable session from the migration."""
         self.session_sender.ended(session)
         self.see_emptied()
 
     def see_emptied(self) -> None:
-        """Tell the coordinator, if it waits for it, that all clients are gone or have moved."""
+        """Advance the departure, and report to the coordinator when clients have moved or none remain."""
         if self._stays and not self.session_sender.underway:
             self._stays, self.moving = False, None
         if self.moving is None or self._stays:
             return
         if self._to_ask:
             self._ask(self.moving)
-        self.session_sender.begin(self.moving)  # one may have come here in the meantime
+        self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
         if not self._table.sessions and self._changes.settled:
             if not self._validity.leave() or not self.session_sender.forgotten:
-                return  # what is valid here is on its way to another connection point, or the disk has not followed
+                return  # valid publications are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
         elif self.session_sender.all_held or any(
             session.moved and not session.arrived for session in self._table.sessions.values()
@@ -154,19 +146,17 @@ class ClientDeparture:
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
 
     def view_change(self) -> None:
-        """Take note that a view change begins. When it ends, all that was underway has come for clients that moved
-        before it; for those that move later, something of the next epoch may still be on its way."""
+        """Record which clients have moved when a view change begins. They can be disconnected when it ends."""
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
 
     def void(self) -> None:
-        """Take note that a recovery has cut off the view change."""
+        """Reset the view change state when a recovery interrupts the change."""
         self._flushed = set()
         self.session_sender.void()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
-        """Take note that an exit point has sent all of the former epoch. After the last exit point nothing of that
-        epoch is underway, and clients that had moved can go."""
+        """Handle an exit point's EpochEnd. After the last exit point's, release the clients that had moved."""
         if self._ended_by[0] != epoch:
             self._ended_by = (epoch, set())
         ended = self._ended_by[1]

@@ -1,16 +1,16 @@
-"""Moves the state of rules with a client whose session is not durable, when its connection point leaves.
+"""Transfers the rule state of a non-durable session when its connection point departs.
 
-For a while such a client has two sessions (`client_departure.py`):
+While it moves, the client has two sessions (`client_departure.py`):
 
-    1. It logs in at the new connection point with `Hello.moving` and opens its subscriptions. Their rules keep what
-       matches in their backlogs, and tell nothing.
-    2. It names the new session to the former connection point (`Moved.successor`), whose rules go on as before.
-    3. When all that was underway has come there and is written to the client, those rules stop. Their state goes to the
-       new connection point in pieces (HandFolds), each sent until it is answered. Then the client gets Bye.
-    4. The client says MoveOver at the new connection point. If it has read up to that Bye and the whole state is there,
-       the rules go on (`fold_resumption.py`). Otherwise they begin anew and tell `restarted`.
+1. The client logs in at the new connection point with `Hello.moving` and subscribes again. The new rules buffer
+   matching publications and emit nothing.
+2. The client reports its new session to the old connection point (`Moved.successor`), whose rules keep running.
+3. Once all notifications in flight are written to the client, the old rules stop. Their state is sent to the new
+   connection point (HandFolds), and then the client receives Bye.
+4. The client sends MoveOver to the new connection point. If the client received that Bye and the state has arrived, the
+   rules resume (`fold_resumption.py`). Otherwise they start empty and emit `restarted`.
 
-The client decides the last step because it alone knows whether it has got all that the former rules told.
+The client triggers step 4, because only the client knows whether it received all output of the old rules.
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ from cluster.messages.ids import SESSION_MASK
 
 
 class _MovedRules(msgspec.Struct, array_like=True):
-    """The rules of a session. receives: `Session.folded_under`. marks: how far they have taken each publisher."""
+    """The serialised state of a session's rules."""
 
     receives: str | None
+    """The receive permission under which the state was computed."""
     marks: Sequences
+    """The last sequence that the rules processed from each publisher."""
     folds: dict[int, MovedFold]
 
 
@@ -45,7 +47,7 @@ _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 
 class FoldMoves:
-    """Both ends of such moves. _underway: by the key of the session that leaves."""
+    """Sends and receives the rule state of moving clients."""
 
     def __init__(
         self,
@@ -66,16 +68,19 @@ class FoldMoves:
         """By session key: the sessions whose state is being sent, each with the receiver's slot."""
         channel.on_restart.append(self._abandon)
 
-    # At the connection point that leaves -----------------------------------------------------------------------------
+    # At the departing connection point -------------------------------------------------------------------------------
 
     def moved(self, session: Session, successor: int | None) -> None:
-        """Take Moved. After a second one nothing is handed over: that session may have missed readings."""
+        """Handle Moved. A second Moved cancels the transfer, because that successor may have missed publications."""
         self.move_over(session, is_whole=False)
         is_usable = not session.moved and session.durable is None
         session.rules.successor = successor if is_usable else None
 
     def hand_over(self, session: Session) -> bool:
-        """Stop the rules of a client that has got all they told, and send their state; tell whether that is done."""
+        """Stop a session's rules and send their state; return whether the client can be disconnected.
+
+        Call this only after all output of the rules has been written to the client.
+        """
         rules = session.rules
         if session.folds and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
@@ -113,7 +118,7 @@ class FoldMoves:
     # At the new connection point -------------------------------------------------------------------------------------
 
     def receive(self, sender: int, message: HandFolds) -> None:
-        """Keep a piece for the client's new session, and say how much of the state is here."""
+        """Store the rule state for the client's new session, and acknowledge it even if that session is gone."""
         session = self._table.by_client_id.get(message.client_id)
         if session is not None and (session.key, session.instance) == (message.successor, message.instance):
             coming = session.rules.coming
@@ -122,7 +127,11 @@ class FoldMoves:
         self._channel.send(sender, FoldsTaken(message.former))
 
     def move_over(self, session: Session, *, is_whole: bool) -> None:
-        """Let the rules of a client that has moved here go on. is_whole: it has got all that the former ones told."""
+        """Resume or restart the rules of a client that has moved here.
+
+        Args:
+            is_whole: Whether the client received all output of its old rules. If not, the rules restart.
+        """
         rules = session.rules
         coming, rules.coming = rules.coming, None
         if coming is None:
@@ -137,7 +146,7 @@ class FoldMoves:
             self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
 
     def _give_valid(self, folded: FoldedSubscription[Session], *, wanted: bool) -> None:
-        """Give a rule that begins anew what is valid, if its client has asked for that."""
+        """Feed the valid publications to a restarted rule, if its client requested them."""
         subscriptions, number = folded.session.subscriptions, folded.number
         held = subscriptions.held.get(number)
         if wanted and held is not None and held.normal_form is not None:

@@ -1,19 +1,14 @@
-"""Receives durable sessions from a connection point that is to leave (`session_sender.py`). Each goes through these
-steps:
+"""Receives durable sessions from a departing connection point, the source (`session_sender.py`).
 
-    coming     The session's subscriptions come, piece by piece.
-    opening    They are on disk, and the matchers are asked to hold them under a number of this connection point.
-    held       The matchers do. What the subscriptions match is kept for the session, at positions far above those of
-               its former home, which is told, again and again until it goes on.
-    finishing  Everything that the former home has is here, and is being written in one portion.
-    (home)     That is on disk: this is the session's home. The coordinator is told first, then the former home.
+    opening    BringSession has arrived. The subscriptions are persisted and registered with the matchers.
+    held       Both are done, and the source is notified. New notifications are queued at positions far above the
+               source's, so that they follow the source's backlog.
+    finishing  HandSession has arrived, and its data is being written in one journal batch.
+    (home)     The data is on disk, and the session belongs here. The coordinator is notified first, then the source.
 
-A crash here loses nothing that was promised: a session from opening on is found on disk, and for any other the former
-home sends its subscriptions again.
-
-A move that is given up ends with KeepSession, which may be lost. The receiver then repeats its answer until the former
-home sends KeepSession again, or has left the view. A connection point leaves only when it has no session any more, so
-in that case the session has moved elsewhere or ended, and the copy here is discarded.
+After a crash, the receiver restores the persisted sessions and reports them as held again, and the source repeats its
+unanswered requests. The receiver discards its copy on KeepSession, or when the source leaves the view. A source leaves
+only when it has no sessions, so by then the session has ended or migrated elsewhere.
 """
 
 from __future__ import annotations
@@ -62,13 +57,7 @@ _entries_decoder = msgspec.msgpack.Decoder(list[tuple[int, StoredNotification]])
 
 @dataclass(slots=True)
 class ArrivingSession:
-    """A session that is to move here. source: its present home.
-
-    subscriptions: those received so far, up to the piece at `place`.
-    session:       set when all subscriptions are here; it is on disk with the journal's portion `portion`.
-    frozen:        its present home takes nothing more for it.
-    handed:        the pieces received so far of everything else that the session has.
-    """
+    """A durable session that is migrating here from the connection point in slot `source`."""
 
     source: int
     handover: int
@@ -85,12 +74,7 @@ class ArrivingSession:
 
 
 class SessionReceiver:
-    """Receives sessions.
-
-    _arrivals: client id -> the session that is to move here.
-    _taken:    client id -> (former home, handover) of sessions that have moved here, until the coordinator confirms
-               that it knows; it was last told at `_told_ms`.
-    """
+    """The receiving side of durable session migrations."""
 
     def __init__(
         self,
@@ -127,16 +111,16 @@ class SessionReceiver:
         self._validity = validity
         self._arrivals: dict[str, ArrivingSession] = {}
         self._taken: dict[str, tuple[int, int]] = {}
+        """By client id: (source, attempt id) of completed migrations that the coordinator has not confirmed."""
         self._notified_ms = 0
 
     def restore(self) -> None:
-        """Go on with the sessions that an earlier incarnation had opened."""
+        """Resume the incoming migrations that an earlier incarnation persisted."""
         for durable in self._resident_sessions.arriving:
             assert durable.arriving is not None, "at home"
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
 
     def received(self, sender: int, content: BringSession | HandSession | KeepSession) -> None:
-        """Take a message of the former home."""
         match content:
             case BringSession():
                 self._bring(sender, content)
@@ -170,7 +154,7 @@ class SessionReceiver:
         arrival = self._arrivals.get(client_id)
         if arrival is not None and arrival.handover != message.handover:
             if message.frozen and arrival.source == sender:
-                # Another incarnation of a home that takes nothing any more: what is here is the only copy.
+                # The source restarted after freezing the session. Keep this copy: only it has the newer notifications.
                 durable = arrival.session.as_durable
                 arrival.handover = message.handover
                 durable.arriving = sender, message.handover
@@ -216,8 +200,6 @@ class SessionReceiver:
         del self._arrivals[client_id]
         self._durable_sessions.discard(arrival.session)
 
-    # What is owed ------------------------------------------------------------------------------------------------
-
     def _hand(self, sender: int, message: HandSession) -> None:
         client_id = message.client_id
         if self._is_home(sender, message.handover, client_id):
@@ -234,14 +216,14 @@ class SessionReceiver:
         self._journal.then(partial(self._is_here, client_id, arrival, durable))
 
     def _is_here(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
-        """Make this the session's home, now that everything of it is on disk."""
+        """Take ownership of a session whose data is now on disk."""
         del self._arrivals[client_id]
         self._resident_sessions.take_over(durable)
         self._table.touched[durable.number] = self._table.sessions[durable.number]
         if not self._membership.recovering:
             for initial in durable.serving.values():
                 if not initial.asking:
-                    self._validity.ask(durable.number, initial)  # the matchers have it here
+                    self._validity.ask(durable.number, initial)  # the matchers already have the subscription
         durable.is_known_here = False
         self._taken[client_id] = arrival.source, arrival.handover
         self._notify_coordinator()
@@ -252,7 +234,7 @@ class SessionReceiver:
             self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
-        """Let the former home forget a session, as the coordinator knows that it has moved here."""
+        """Allow the source to delete a session, once the coordinator has recorded its new home."""
         if message.home == self._membership.slot and message.client_id in self._taken:
             source, handover = self._taken.pop(message.client_id)
             durable = self._resident_sessions.find(message.client_id)
@@ -260,10 +242,8 @@ class SessionReceiver:
                 durable.is_known_here = True
             self._answer(source, handover, message.client_id, "taken")
 
-    # Rounds and time ---------------------------------------------------------------------------------------------
-
     def step(self) -> None:
-        """Tell former homes of the sessions whose subscriptions are on disk here and held by the matchers."""
+        """Report "held" for each session whose subscriptions are now on disk and active at the matchers."""
         for client_id, arrival in self._arrivals.items():
             session = arrival.session
             if arrival.held or self._membership.recovering or not session.subscriptions.in_force:
@@ -287,7 +267,7 @@ class SessionReceiver:
                 self._report_held(client_id, arrival)
 
     def tick(self, now_ms: int) -> None:
-        """Send again what may have been lost, and discard the sessions whose former home has left."""
+        """Discard sessions whose source has left, refuse sessions when departing, and repeat DurableMoved."""
         view = self._membership.view
         if self._membership.recovering or view is None:
             return
@@ -295,6 +275,6 @@ class SessionReceiver:
             if arrival.source not in view.connection_points and not arrival.finishing:
                 self._discard(client_id, arrival)
             elif arrival.held and not arrival.is_refused and self._must_refuse(arrival):
-                self._report_held(client_id, arrival)  # otherwise two leavers could wait for each other
+                self._report_held(client_id, arrival)  # or two departing connection points could deadlock
         if self._taken and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
             self._notify_coordinator()

@@ -1,24 +1,21 @@
-"""A connection point that is to leave sends its durable sessions to others that stay. `session_receiver.py` is the
-other side. Each session goes through these steps:
+"""Migrates durable sessions from a departing connection point to the remaining ones (`session_receiver.py`).
 
-    bringing   The new home gets the session's subscriptions and has the matchers hold them there too. From then on what
-               they match is on disk at both homes.
-    held       The new home has confirmed that. When all sessions are held, the coordinator is asked for a view change
-               that changes no slices: it separates what is matched before from what is matched after.
-    freezing   That view change is over. Everything that was matched before it has come here, everything after it is the
-               new home's. This home takes nothing more for its durable sessions, and writes that to disk.
-    handing    That is on disk. Clients are sent away, and all that a session has goes to the new home, together with
-               how far this connection point has received each publisher, so that the new home can leave out doubles.
-    (gone)     The new home has everything on disk, and the coordinator knows it as the session's home.
+    bringing   The receiver gets the subscriptions and registers them with the matchers. From then on, both connection
+               points persist the session's notifications.
+    held       The receiver has confirmed. When all sessions are held, the sender requests a view change that changes
+               no slices and serves as a barrier.
+    freezing   The view change has ended. All earlier notifications have arrived here, and the receiver gets all later
+               ones. The sender stops accepting notifications for the sessions, and persists that decision.
+    handing    The sender disconnects the clients and sends each session's data. It includes the publisher watermarks,
+               which the receiver uses to drop duplicates.
+    (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
-Before freezing, the move can be taken back, and the new home forgets what it was brought. From freezing on, it is
-always completed. If this connection point dies, its next incarnation finds the frozen sessions on disk and sends
-everything again; if the new home dies, what it has lost is sent again too. At any time the session has exactly one
-home: this one, until the new one has all of it on disk.
+A migration can be cancelled before freezing, and always completes afterwards: if either side restarts, the sender
+starts again from BringSession. A session always has exactly one home, which is the sender until the receiver has
+persisted all the data. Subscription changes wait for the whole migration.
 
-From bringing on, a client that asks to change its subscriptions has to wait. All sessions are frozen at once, only
-while none arrives here, and no new one begins before they are gone; so one record on disk of how far publishers were
-received is right for all of them.
+All sessions are frozen together, and only while no session is migrating here. No new session starts until they are
+gone, so one persisted set of watermarks is correct for all of them.
 """
 
 from __future__ import annotations
@@ -47,27 +44,21 @@ RETRY_MS = 1_000
 
 @dataclass(slots=True)
 class DepartingSession:
-    """A session on its way to another connection point.
-
-    receiver: its new home; None while there is none. refused: connection points that are to leave as well.
-    pieces:   what the receiver is being sent; the piece at `place` was sent at `asked_ms` and is not answered.
-    """
+    """A durable session that is migrating to another connection point."""
 
     session: Session
     handover: int
+    """The id of the current attempt."""
     receiver: int | None = None
     refused: set[int] = field(default_factory=set)
+    """The slots that have refused the session because they are departing too."""
     retry_ms: int | None = 0
     """When to send BringSession; None while the receiver's reply is awaited."""
     held: bool = False
 
 
 class SessionSender:
-    """Sends all durable sessions away. end: called with a session that has arrived at its new home.
-
-    frozen:   nothing more is taken for these sessions, and that is on disk.
-    _freezes: the move can't be taken back. _flushes: a view change has begun since all sessions were held.
-    """
+    """The sending side of durable session migrations. Calls `end` with each session that has migrated."""
 
     def __init__(
         self,
@@ -94,36 +85,37 @@ class SessionSender:
         self._hands: dict[str, DepartingSession] = {}
         self._addresses: list[str] = []
         self._flushes = False
+        """Whether the current view change began after all sessions were held."""
         self._freezes = False
         self.frozen = False
+        """Whether the decision to freeze the sessions is on disk."""
         self._marks = Watermarks(0)
         channel.on_restart.append(self._start_over)
 
     @property
     def forgotten(self) -> bool:
-        """Whether the end of every session is on disk, so that no later incarnation finds one."""
+        """Whether every session deletion is on disk, so that a restart cannot restore a session."""
         return self._journal.has(self._resident_sessions.last_end)
 
     @property
     def underway(self) -> bool:
-        """Whether some session is on its way, or is about to be."""
+        """Whether any session is migrating."""
         return bool(self._hands)
 
     @property
     def all_held(self) -> bool:
-        """Whether every session is held by its new home, so that the coordinator is to begin the view change that
-        separates what each home delivers. It changes no slices."""
+        """Whether the receivers hold all sessions, so that the view change that precedes freezing can begin."""
         if self._freezes or self._resident_sessions.arriving:
             return False
         return bool(self._hands) and all(hand.held for hand in self._hands.values())
 
     @property
     def settled(self) -> bool:
-        """Whether the move can't be taken back any more."""
+        """Whether the migration can no longer be cancelled."""
         return self._freezes
 
     def restore(self) -> None:
-        """Go on sending the sessions that an earlier incarnation has frozen."""
+        """Resume migrating the sessions that an earlier incarnation froze."""
         for client_id in self._resident_sessions.client_ids:
             durable = self._resident_sessions.find(client_id)
             assert durable is not None, "just listed"
@@ -133,7 +125,7 @@ class SessionSender:
         self._marks = self._watermarks.copy()
 
     def begin(self, addresses: list[str]) -> None:
-        """Send all sessions away. addresses: of connection points that tell clients where their session is."""
+        """Start migrating all durable sessions. Their clients are later redirected to one of `addresses`."""
         self._addresses = addresses
         if self._freezes:
             return
@@ -143,7 +135,7 @@ class SessionSender:
                 self._bring(self._add(self._table.sessions[durable.number]))
 
     def stay(self) -> None:
-        """Take the move back, as this connection point stays. Without effect from freezing on."""
+        """Cancel all migrations, unless freezing has begun."""
         if self._freezes:
             return
         hands, self._hands = self._hands, {}
@@ -152,7 +144,7 @@ class SessionSender:
         self._flushes = False
 
     def ended(self, session: Session) -> None:
-        """Take note that a session has ended here."""
+        """Stop tracking a session that has ended, and cancel its migration unless freezing has begun."""
         hand = self._hands.pop(session.client_id, None)
         if hand is not None and not self.frozen:
             self._cancel(hand)
@@ -168,10 +160,8 @@ class SessionSender:
         hand = self._hands[session.client_id] = DepartingSession(session, self._next)
         return hand
 
-    # To the other home -------------------------------------------------------------------------------------------
-
     def _bring(self, hand: DepartingSession) -> None:
-        """Send the session's subscriptions to its new home; choose one first, if there is none."""
+        """Send the session's subscriptions to its receiver, choosing a receiver if it has none."""
         self._flushes = False
         durable = hand.session.as_durable
         if hand.receiver is None:
@@ -179,7 +169,7 @@ class SessionSender:
             others = [] if view is None else [slot for slot in view.connection_points if slot != self._membership.slot]
             able = [slot for slot in others if slot not in hand.refused]
             if not able:
-                hand.refused.clear()  # asked again in a while: others are to come, or some of these will stay after all
+                hand.refused.clear()  # retry later: a connection point may join, or cancel its departure
                 hand.retry_ms = self._clock.now_ms + RETRY_MS
                 return
             hand.receiver = able[durable.number % len(able)]
@@ -207,13 +197,13 @@ class SessionSender:
                 hand.retry_ms = 0
 
     def _give_up(self, hand: DepartingSession) -> None:
-        """Give up the attempt with this new home; the next `_bring` chooses another one."""
+        """Abandon the current attempt, so that the next `_bring` chooses a receiver again."""
         self._next += 1
         hand.handover = self._next
         hand.receiver, hand.held = None, False
 
     def received(self, sender: int, answer: AboutHandover) -> None:
-        """Take the new home's answer; one to a former attempt is told to forget the session."""
+        """Handle a receiver's reply. If the reply belongs to an abandoned attempt, cancel that attempt."""
         hand = self._hands.get(answer.client_id)
         if hand is None or hand.handover != answer.handover:
             has_only_copy = hand is not None and self._freezes and sender == hand.receiver
@@ -241,14 +231,12 @@ class SessionSender:
             case _:
                 pass
 
-    # The cut -----------------------------------------------------------------------------------------------------
-
     def view_change(self) -> None:
-        """Take note that a view change begins."""
+        """Record whether the view change that is beginning can serve as the barrier for freezing."""
         self._flushes = self.all_held
 
     def void(self) -> None:
-        """Take note that a recovery has cut off the view change."""
+        """Do not freeze after a view change that a recovery has interrupted."""
         self._flushes = False
 
     def flushed(self) -> None:
@@ -263,7 +251,7 @@ class SessionSender:
         self._journal.then(self._freeze)
 
     def _freeze(self) -> None:
-        """Send the clients away and hand the sessions over, now that freezing them is on disk."""
+        """Disconnect the clients and send the sessions' data, once the freeze is on disk."""
         self.frozen = bool(self._hands)
         self._marks = self._watermarks.copy()
         for hand in list(self._hands.values()):
@@ -276,15 +264,13 @@ class SessionSender:
                 self._connections.refuse(self._table.connections[session.connection], bye)
             self._hand(hand)
 
-    # Time --------------------------------------------------------------------------------------------------------
-
     def tick(self, now_ms: int) -> None:
-        """Send again what is not answered."""
+        """Start the attempts that are due, and replace receivers that have left the cluster."""
         if self._membership.recovering or self._membership.view is None:
             return
         for hand in list(self._hands.values()):
             if not self._freezes and hand.receiver not in (None, *self._membership.view.connection_points):
-                self._give_up(hand)  # the receiver has left the cluster
+                self._give_up(hand)
                 self._bring(hand)
             elif hand.retry_ms is not None and now_ms >= hand.retry_ms:
                 self._bring(hand)
