@@ -191,5 +191,5 @@ class Authentication:
             if permission is not None:
                 connection.permission = permission
             elif connection.session is not None or connection.asked is not None:
-                self._connections.refuse(connection, Bye("login", "this user may not be here any more"))
+                self._connections.refuse(connection, Bye("login", "this user is no longer allowed to connect"))
         return changed

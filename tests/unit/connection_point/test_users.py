@@ -205,7 +205,7 @@ def test_a_user_that_ends_loses_its_connections_at_once(edge: Edge) -> None:
     edge.written.clear()
     edge.feed(users(2, pza=msgspec.structs.replace(EVERYBODY["pza"], disabled=True)))
     for connection in (connections["pza"], asking):
-        assert edge.bye(connection) == frames.Bye("login", "this user may not be here any more")
+        assert edge.bye(connection) == frames.Bye("login", "this user is no longer allowed to connect")
     assert connections["gateway"] not in edge.closed
     edge.feed(Received(COORDINATOR_PEER, HomeFound("pza/durable", asking, 0, "")))
     edge.feed(users(3, gateway=None))

@@ -76,7 +76,7 @@ async def test_a_user_that_is_disabled_is_gone_when_the_call_returns() -> None:
         stream = await client.subscribe("true")
         disabled = {**USERS["users"], "maria": {"role": "district", "disabled": True}}
         await cluster.change_users({**USERS, "users": disabled})
-        with pytest.raises(ConnectionLostError, match="may not be here any more"):
+        with pytest.raises(ConnectionLostError, match="no longer allowed to connect"):
             await stream.take(1)
         await client.close()
 
