@@ -228,7 +228,7 @@ def explained() -> Controller:
     one.tick(1_796_000_000, full(2, 0.5))
     one.tick(1_796_000_012, full(2, 0.94, interval_s=12.0))
     one.accepted(12)
-    one.ended("aborted", "matcher 3 did not start: no node has room")
+    one.ended("aborted", "matcher 3 did not start: no node is free")
     return one
 
 
@@ -261,7 +261,7 @@ policy city-air, auto; connection_point 1, access_point 1, matcher 2, exit_point
 
 2026-11-30 00:53:20 stays
 
-2026-11-30 00:53:32 matcher 2 -> 4 (1 x 2 -> 1 x 4); aborted (operation 12): matcher 3 did not start: no node has room
+2026-11-30 00:53:32 matcher 2 -> 4 (1 x 2 -> 1 x 4); aborted (operation 12): matcher 3 did not start: no node is free
   seen: 1,600 publications/s, delay 49.8 ms (budget left 80%), 0.08 -> 0.16 EUR/h
   matcher 2 -> 4 (1 x 2 -> 1 x 4)
     model      utilization 84% of 1,900/s, efficiency 0.95
