@@ -39,7 +39,7 @@ def acknowledged_before_replaced(replace: Replace) -> None:
 
 @mutant(
     "what a connection point hands over is taken without asking whether it was replaced",
-    seeds=40,
+    seeds=200,
     scenario="keys_moves",
 )
 def taken_without_asking(replace: Replace) -> None:

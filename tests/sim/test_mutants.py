@@ -72,7 +72,7 @@ KNOWN = {
     "switch-overtakes-batch": 11,
     "switch-with-the-first-connection-point": 36,
     "taken-by-both": 2,
-    "taken-without-asking": 16,
+    "taken-without-asking": 107,
     "timers-not-made-from-rows": 2,
     "valid-in-context-given-again": 5,
     "valid-not-restored": 23,
