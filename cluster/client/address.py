@@ -44,7 +44,7 @@ ProtocolFactory = Callable[[], asyncio.Protocol]
 Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
 """A function that opens a transport for the factory's protocol. If it raises OSError, the client tries again."""
 Ways = tuple[list[Connector], Callable[[str], Connector]]
-"""The connectors for a URL's hosts, and a function that returns the connector for a redirect address."""
+"""Functions that open a connection (connectors): one per host of a URL, and a factory for redirect addresses."""
 _AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 
@@ -109,12 +109,12 @@ def parse_address(address: str) -> tuple[str, int]:
 
 
 def address_connector(address: str) -> Connector:
-    """Return a plain TCP connector for a `host:port` address from the broker."""
+    """Return a function that opens a plain TCP connection to a `host:port` address sent by the broker."""
     return tcp_connector(*parse_address(address))
 
 
 def plain_ways(hosts: Sequence[tuple[str, int]], *, secret: str = "") -> Ways:
-    """Return plain TCP connectors for these hosts and for redirects.
+    """Return functions that open plain TCP connections: one per host, and a factory for redirect addresses.
 
     Args:
         secret: How error messages should describe the credential that the client sends, or "" if it sends none.
@@ -137,7 +137,7 @@ def plain_ways(hosts: Sequence[tuple[str, int]], *, secret: str = "") -> Ways:
 
 
 def tls_ways(hosts: Sequence[tuple[str, int]], tls: Tls, server_name: str | None) -> Ways:
-    """Return TLS connectors for these hosts and for redirects.
+    """Return functions that open TLS connections: one per host, and a factory for redirect addresses.
 
     Args:
         server_name: The name that all certificates must be valid for. If None, a host name is checked against itself,

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256
-"""Maximum notifications that a stream fetches at once. In a non-durable session, fetching counts as consuming."""
+"""Maximum notifications fetched from the event loop at once. Unless durable, they then count as consumed."""
 
 
 def connect_sync(
@@ -122,7 +122,7 @@ class BlockingClient:
 
     @property
     def url(self) -> str:
-        """The best URL for a future connection; see `Client.url`."""
+        """The cluster URL for a future connection, including addresses learned from the broker; see `Client.url`."""
         return self._client.url
 
     @property
@@ -157,7 +157,7 @@ class BlockingClient:
 
     @property
     def sessions_lost(self) -> int:
-        """The number of times that the durable session had ended on reconnecting; see `Client.sessions_lost`."""
+        """How often the client reconnected and found that its durable session had ended; see `Client.sessions_lost`."""
         return self._client.sessions_lost
 
     @property
@@ -171,7 +171,7 @@ class BlockingClient:
         return self._client.held
 
     def take_up(self, id: int) -> BlockingSubscription:
-        """Resume the durable subscription with this id from `held`; see `Client.take_up`."""
+        """Resume a durable subscription that an earlier program left open (see `held`); see `Client.take_up`."""
         return BlockingSubscription(self._thread, self._thread.run(self._client.take_up(id)))
 
     def ack(self, notification: Notification, *, upto: bool = False) -> None:
@@ -267,11 +267,11 @@ class BlockingClient:
 
     @property
     def context(self) -> Mapping[str, Value]:
-        """The current values of `$names`."""
+        """The current values of the `$name` variables that this client's filters can use."""
         return self._client.context
 
     def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
-        """Atomically set values of `$names` for all subscriptions; see `Client.set_context`."""
+        """Atomically set `$name` variables for all of this client's filters; see `Client.set_context`."""
         self._thread.run(self._client.set_context(values, **named))
 
     def define(
@@ -287,11 +287,11 @@ class BlockingClient:
         return self._thread.run(self._client.define(name, filter, of=of, replace=replace, **rule))
 
     def undefine(self, name: str) -> None:
-        """Remove a condition; see `Client.undefine`."""
+        """Remove a condition (a named rule that the cluster runs); see `Client.undefine`."""
         self._thread.run(self._client.undefine(name))
 
     def conditions(self) -> list[DefinedCondition]:
-        """Return the conditions and shared rules; see `Client.conditions`."""
+        """List the cluster's named rules (conditions) and the rules that subscribers share; see `Client.conditions`."""
         return self._thread.run(self._client.conditions())
 
     def fit(self, id: int) -> Fit:
@@ -299,7 +299,7 @@ class BlockingClient:
         return self._thread.run(self._client.fit(id))
 
     def close_held(self) -> None:
-        """Close all subscriptions in `held`; see `Client.close_held`."""
+        """Close the durable subscriptions left by an earlier program and not resumed; see `Client.close_held`."""
         self._thread.run(self._client.close_held())
 
     def subscribe_many(
@@ -347,7 +347,7 @@ class BlockingStream(Generic[StreamT]):
         self._stream = stream
         self._taken: deque[Notification] = deque()
         self._unreported: deque[Notification] = deque()
-        """Durable notifications that were returned to the program, and that the event loop has not recorded yet."""
+        """Durable notifications already returned to the program, of which the event loop has not been informed yet."""
         self._report_due = False
 
     @property
@@ -393,7 +393,7 @@ class BlockingStream(Generic[StreamT]):
         return notification
 
     def _hand(self, notification: Notification) -> None:
-        """Record in the event loop that the program received this notification, ahead of the program's later calls."""
+        """Inform the event loop that the program received this notification, before it handles any later call."""
         self._unreported.append(notification)
         if self._report_due and not notification.redelivered:
             return

@@ -1,4 +1,4 @@
-"""The sending side of a client, shared by its publisher, its streams and its connection.
+"""The sending side of a client, shared by its publishing methods, notification streams and connection.
 
 Writes are buffered until the next iteration of the event loop, so concurrent `publish` calls share a frame.
 """

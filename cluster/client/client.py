@@ -258,7 +258,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
 
     @property
     def url(self) -> str:
-        """The best URL for a future connection, which another program can also use.
+        """The cluster URL for a future connection by any program, including addresses learned from the broker.
 
         It lists the broker's latest redirect addresses, then those passed to `connect`, then older redirect addresses.
         """
@@ -299,7 +299,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
 
     @property
     def sessions_lost(self) -> int:
-        """The number of times that the durable session had ended, usually by expiry, when the client reconnected.
+        """How often the client reconnected and found that its durable session had ended, usually by expiry.
 
         Each time, the subscriptions were restored in a new session and the queued notifications were lost.
         """

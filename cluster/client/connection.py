@@ -39,7 +39,7 @@ from cluster.errors import ConfigError, ConnectionLostError
 from cluster.wire.frames import TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
-"""Time allowed from opening the transport until Welcome, unless the connector has its own `patience_s`."""
+"""Timeout from opening the transport to the broker's Welcome frame, unless the connector sets `patience_s`."""
 PASSWORD_TIMEOUT_S = 10.0
 RENEWAL_S_MIN = 0.1
 """Minimum delay between token renewals, since a password function may keep returning an almost expired token."""
@@ -48,7 +48,7 @@ NAMED_KEPT = 8
 STEADY_S = 10.0
 """A connection that lasted this long resets the backoff."""
 FORMER_S = 60.0
-"""How long a migrating client waits for its old connection to drain."""
+"""How long a client that is moving to another connection point waits for its old connection to drain."""
 REDIRECTS_MAX = 3
 """Maximum consecutive redirects that the client follows before it backs off."""
 
@@ -106,9 +106,9 @@ class ClientConnection:
         self.password_error: Exception | None = None
         """The exception raised by the last call of the password function, if any."""
         self._redirected = ""
-        """A redirect address for the durable session that has not been tried yet."""
+        """The address to which the broker redirected the durable session, until the client has tried it."""
         self._addresses: list[str] = []
-        """The addresses of a pending migration."""
+        """The connection points to which the broker has asked the client to migrate, until they are tried."""
         self._named: list[str] = []
         """The addresses from the broker's latest redirect or migration request."""
         self._former_named: list[str] = []
@@ -140,7 +140,7 @@ class ClientConnection:
             self.first.set_result(None)
 
     def stop(self, error: ConnectionLostError, *, goodbye: bool = False, end_session: bool = False) -> None:
-        """End the client with this error, close its connections and stop the supervisor."""
+        """End the client with this error, close its connections and cancel the task that reconnects."""
         link, self._channel.link = self._channel.link, None
         if goodbye and self._channel.failure is None and link is not None:
             self._protocol.leave(end_session=end_session)
@@ -272,7 +272,7 @@ class ClientConnection:
             self._renewal = asyncio.create_task(self._renew(ends_in_ms / 1000))
 
     async def _renew(self, left_s: float) -> None:
-        """Send a new token after half the remaining time. If fetching one fails, retry after half of the rest."""
+        """Send a new login token halfway to the old one's expiry. If fetching it fails, halve the wait and retry."""
         while True:
             left_s /= 2
             await asyncio.sleep(max(left_s, RENEWAL_S_MIN))
@@ -398,7 +398,7 @@ class ClientConnection:
                 self._former.write(frames)
 
     def _former_over(self) -> None:
-        """Finish a migration after the old connection has closed, by delivering the buffered notifications."""
+        """Finish a migration once the old connection has closed: deliver what the new connection buffered meanwhile."""
         self._former = None
         if self._former_handle is not None:
             self._former_handle.cancel()

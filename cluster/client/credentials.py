@@ -13,7 +13,7 @@ from cluster.errors import ConfigError
 Password = str | Callable[[], str | Awaitable[str]]
 """A secret, password or token, or a synchronous or asynchronous function that returns one for each connection."""
 PASSWORD_BYTES_MAX = 7680
-"""The largest configurable login frame (8,192 bytes), minus space for the user name and client id."""
+"""The password size limit: the largest configurable login frame (8,192 bytes), minus the user name and client id."""
 USER_VARIABLE, PASSWORD_VARIABLE = "KITTIWAKE_USER", "KITTIWAKE_PASSWORD"
 
 
@@ -26,7 +26,7 @@ class Credentials:
         ):
             raise ConfigError(f"user is {user!r}, it must be a name of 1 to 64 printable characters without a slash")
         self.user = user or ""
-        """Empty if a certificate or token identifies the user, or if the cluster has no users."""
+        """The user name, which is empty if a certificate or token identifies the user, or the cluster has no users."""
         self.renews = callable(password)
         """Whether the password comes from a function, and so can differ for each connection."""
         self._password = password if callable(password) else _checked("" if password is None else password)

@@ -1,4 +1,4 @@
-"""The methods of `Client` that define, remove and list conditions (docs/reference/conditions.md)."""
+"""The methods of `Client` for conditions: named rules that the cluster runs (docs/reference/conditions.md)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class DefiningClient:
-    """The part of `Client` that manages conditions. Requests survive a reconnect and are not undone by cancelling."""
+    """The part of `Client` that manages named rules (conditions). Requests survive reconnects and cancellation."""
 
     _channel: Channel
 
@@ -56,7 +56,7 @@ class DefiningClient:
         return (await self._ask_conditions(frame))[0]
 
     async def undefine(self, name: str) -> None:
-        """Remove a condition with its state and its retained results. An unknown name is not an error.
+        """Remove a condition (a named rule) with its state and retained results. An unknown name is not an error.
 
         Raises:
             RefusedError: Another condition uses its results, or it is defined in the configuration.
@@ -65,7 +65,7 @@ class DefiningClient:
         await self._ask_conditions(Define(0, "remove", name))
 
     async def conditions(self) -> list[DefinedCondition]:
-        """Return the conditions and shared rules, sorted by name. Without `define: all`, a user sees only their own.
+        """List the named rules (conditions) and shared rules by name. Seeing other users' needs `define: all`.
 
         Raises:
             RefusedError: The cluster refused the request.

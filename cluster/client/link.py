@@ -74,7 +74,7 @@ class Link(asyncio.Protocol):
             transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
     def part(self) -> None:
-        """Let the supervisor open a new connection, while this one keeps receiving during a migration."""
+        """Let the client open a new connection for a migration, while this one keeps receiving."""
         self.parted = True
         if self._heartbeat is not None:
             self._heartbeat.cancel()

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 GATHERED_MAX = 4 * CHUNK_COUNT_MAX
 GATHERED_BYTES_MAX = 4 * CHUNK_BYTES_MAX
-"""The capacity of a `Crossing` queue, in publications and in bytes."""
+"""The capacity of the queue from the caller's thread to the event loop, in publications and in bytes."""
 
 
 class LoopThread:

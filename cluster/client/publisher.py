@@ -27,7 +27,7 @@ from cluster.wire.frames import (
 )
 
 WHOLE_BATCH_WINDOW = 256
-"""The publish window from which `publish_many` reads full batches, so that short concurrent lists do not interleave.
+"""The smallest publish window at which `publish_many` reads full batches, so that short lists do not interleave.
 
 A new connection has this window. A smaller one means that the client is throttled, so it reads ahead less.
 """
@@ -110,7 +110,7 @@ class PublishingClient:
         return level
 
     def _check_key(self, key: str) -> None:
-        """Raise ValueError for an invalid replacing key, or RefusedError if the cluster does not support keys."""
+        """Check the key by which a retained publication replaces another. Raises RefusedError if it is unsupported."""
         if not isinstance(key, str) or not key:
             raise ValueError(f"key is {key!r}, it must be a string that is not empty")
         try:

@@ -349,7 +349,7 @@ class Subscription(_Subscribed):
                 self._queue.extendleft(replace(one, _holders=0) for one in reversed([*valid, *live]))
 
     async def current(self) -> None:
-        """Ask the subscription's rule to re-emit its current state: active conditions, silent keys or the top list.
+        """Ask the subscription's stateful rule to resend its state: active alarms, silent sources or the ranking.
 
         The results arrive on this stream, as notifications with `initial` set.
 
@@ -372,7 +372,7 @@ class Subscription(_Subscribed):
 
 
 class SubscriptionGroup(_Subscribed):
-    """Several subscriptions with one stream. A publication arrives once, with the ids of all that it matches."""
+    """Several subscriptions with one stream. A publication arrives once, with the ids of the matching subscriptions."""
 
     @property
     def ids(self) -> tuple[int, ...]:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
 
 HELD_S = 5.0
-"""The delay before an earlier program's unresumed durable subscriptions are closed (`held="close"`) or logged."""
+"""How long a program has to resume an earlier program's durable subscriptions before they are closed or logged."""
 REPORT_S = 0.1
 """Maximum interval between consumption reports, which let the broker distinguish a slow reader from a stalled one."""
 
@@ -106,11 +106,11 @@ class SubscribingClient:
 
     @property
     def context(self) -> Mapping[str, Value]:
-        """The current values of `$names`, including those that an earlier program set in the durable session."""
+        """The values of the filters' `$name` variables, including any that an earlier program set in the session."""
         return MappingProxyType(self._protocol.requests.context)
 
     async def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
-        """Atomically set values of `$names` for all of this client's subscriptions: `set_context(lat=40.4, limit=50)`.
+        """Atomically set `$name` variables for all of this client's filters: `set_context(lat=40.4, limit=50)`.
 
         Everything published after this returns is matched with the new values. A subscription with `initial="valid"`
         also receives the retained publications that now match. A comparison with an unset name never matches. If the
@@ -136,7 +136,7 @@ class SubscribingClient:
         await self._channel.call(self._protocol.requests.set_context({name: checked.get(name) for name in given}))
 
     async def take_up(self, id: int) -> Subscription:
-        """Resume the durable subscription with this id from `held`, and return it.
+        """Resume and return a durable subscription that an earlier program left open. `held` lists their ids.
 
         Raises:
             RefusedError: `held` has no such subscription.
@@ -171,7 +171,7 @@ class SubscribingClient:
         return await check_fit(self._channel, id)
 
     async def close_held(self) -> None:
-        """Close all subscriptions in `held`. Call this after opening the subscriptions that the program still needs.
+        """Close the durable subscriptions left by an earlier program (`held`). First resume those still needed.
 
         Raises:
             ConnectionLostError: The client has ended.
@@ -329,7 +329,7 @@ class SubscribingClient:
                 self._notices.held()
 
     def _close_held(self) -> SubscriptionGroup:
-        """Start closing the subscriptions in `held`, without waiting for the broker."""
+        """Start closing an earlier program's unresumed subscriptions, without waiting for the broker."""
         numbers = tuple(self._protocol.left_behind)
         group = SubscriptionGroup(self._channel, self._streams, "block")
         group._numbers = numbers

@@ -19,7 +19,7 @@ _OTHER_NAME = (62, 64)
 _NOT_STRICT = range(78, 94)
 """The three constants above hold OpenSSL verification error codes (X509_V_ERR_...)."""
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
-"""TLS contexts shared by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
+"""A cache of TLS contexts, by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
 
 
 class TlsError(OSError):

@@ -63,7 +63,7 @@ class AttributePacker:
         return packed
 
     def _plain(self, attributes: dict[Any, Any]) -> bool:
-        """Return whether the dict can be encoded as it is. False sends it to the slow path."""
+        """Return whether the attributes can be encoded as they are, without conversion or further validation."""
         known = self._known
         string_bytes = self.limits.string_bytes
         for name, value in attributes.items():

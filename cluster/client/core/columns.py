@@ -1,4 +1,4 @@
-"""Decode and validate the columns of a Notify frame."""
+"""Decode and validate a Notify frame, which carries a batch of notifications as parallel arrays (columns)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cluster.errors import CodecError
 from cluster.wire.frames import Notify
 
 Run = tuple[str, int, int]
-"""(publisher, instance, acceptance time in Unix microseconds) of a run of publications."""
+"""The header shared by consecutive publications: (publisher, instance, acceptance time in Unix microseconds)."""
 Key = tuple[str, int, int]
 """The identity of a publication: (publisher, instance, sequence)."""
 
@@ -23,7 +23,7 @@ class ReceivedNotification(NamedTuple):
     numbers: bytes
     """The matching subscription numbers, as a uint32 column."""
     counted: bool = True
-    """Whether it uses the current connection's credit."""
+    """Whether the notification counts against the current connection's receive window."""
 
     @property
     def key(self) -> Key:
@@ -33,7 +33,7 @@ class ReceivedNotification(NamedTuple):
 def columns_of(
     frame: Notify,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
-    """Return each notification's run, sequence number, payload size and number of matching subscriptions.
+    """Return each notification's publisher header (`Run`), sequence number, payload size and number of matches.
 
     Raises:
         CodecError: The columns are inconsistent.
@@ -62,7 +62,7 @@ def without(
     numbers: bytes,
     payload: bytes,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...], bytes, bytes]:
-    """Return the columns without the notifications at the indices in `duplicates`."""
+    """Return a batch's parallel arrays (columns) without the notifications at the indices in `duplicates`."""
     kept = [place for place in range(len(of_run)) if place not in duplicates]
     payloads = []
     ids = []

@@ -1,4 +1,4 @@
-"""Dispatch notifications from Notify frames to the streams' inboxes, and track consumption for flow control.
+"""Dispatch received notifications to each stream's queue (inbox), and track consumption for flow control.
 
 A notification is one object, added once to each inbox with a matching subscription. It is consumed when all these
 inboxes have handed it out or were closed. The broker sends at most `window` notifications beyond those reported as
@@ -62,20 +62,20 @@ _ended = msgspec.msgpack.Decoder(_Ended)
 
 
 class Delivery:
-    """Routes notifications to inboxes and accounts for credit, in about 0.3 µs per notification and inbox."""
+    """Routes notifications to the streams' queues (inboxes) and tracks flow control credit, at about 0.3 µs each."""
 
     def __init__(self, window: int) -> None:
         self.window = window
-        """The receive window requested in the last Hello."""
+        """The receive window (maximum unconsumed notifications) that the client requested at its last login."""
         self._window_full = window
         self._step = max(1, window // 4)
         self.received = 0
         """The number of notifications received on this connection."""
         self.taken = 0
-        """The number of received notifications that are consumed."""
+        """The number of notifications on this connection that the application has read or the client has discarded."""
         self.reported = 0
         self.report_at = self._step
-        """A consumption report is due when `taken` reaches this value."""
+        """The count of consumed notifications (`taken`) at which the client next reports it to the broker."""
         self.dropped: Counter[str] = Counter()
         self.duplicates = 0
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
@@ -86,22 +86,22 @@ class Delivery:
         self.positions: Positions | None = None
         """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
-        """The inbox of durable subscriptions that an earlier program opened and this one has not claimed yet."""
+        """The queue for durable subscriptions that an earlier program opened and this one has not resumed yet."""
         self.failures: dict[int, KittiwakeError] = {}
-        """Why the broker ended unclaimed subscriptions, by subscription number."""
+        """Why the broker ended subscriptions of an earlier program before this one resumed them, by number."""
         self._inboxes: dict[int, Inbox] = {}
         self._stray: set[int] = set()
         """Subscription numbers whose inbox is closed, but for which the broker may still send notifications."""
         self._detached: list[Inbox] = []
         """Closed inboxes that still hold notifications."""
         self._stale = True
-        """Whether the next three caches need rebuilding. This is done lazily, as subscriptions can open in
-        thousands.
+        """Whether the routing caches (`_alone`, `_alone_numbers`, `_keys`) are outdated. They are rebuilt lazily,
+        because thousands of subscriptions can open at once.
         """
         self._alone: Inbox | None = None
         self._alone_numbers: tuple[int, ...] | None = None
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
-        """Maps encoded subscription numbers to (ids, target inboxes, number of those inboxes that use credit)."""
+        """Caches, per encoded set of matching subscriptions: (ids, target inboxes, how many of these use credit)."""
         self.set_aside_any = False
         self._heavy = False
         self._received_before = 0
@@ -118,8 +118,8 @@ class Delivery:
         self._stale = True
 
     def follow_context(self, number: int) -> None:
-        """Record that a subscription's filter uses `$names`, which changes how retained publications are
-        deduplicated.
+        """Record that a subscription's filter uses `$name` variables, so that its notifications must be deduplicated
+        individually rather than by highest sequence number.
         """
         if number in self._served:
             self._served_in_context.numbers.add(number)
@@ -203,7 +203,7 @@ class Delivery:
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The distinct inboxes that receive notifications, plus `left_behind` while it is giving some back."""
+        """The distinct queues that receive notifications, plus `left_behind` while it returns some to the broker."""
         inboxes = dict.fromkeys(self._inboxes.values())
         if self.left_behind is not None and self.left_behind.returned is not None:
             inboxes[self.left_behind] = None
@@ -216,7 +216,7 @@ class Delivery:
 
     @property
     def buffer_limit(self) -> int:
-        """The maximum number of notifications buffered in an inbox that is set aside."""
+        """The maximum number of notifications buffered for a stream that is excluded from flow control as unread."""
         return KEPT_WINDOWS * self._window_full
 
     @property
@@ -242,14 +242,14 @@ class Delivery:
             self._heavy = 2 * size >= flight_bytes
 
     def set_aside(self, inbox: Inbox) -> None:
-        """Set an inbox aside, so that its queued and future notifications use no credit."""
+        """Exclude an unread stream's inbox from flow control, so that it no longer fills the shared receive window."""
         for notification in inbox.queue:
             self.took(notification)
         inbox.aside = self.set_aside_any = True
         self._stale = True
 
     def share_again(self, inbox: Inbox) -> None:
-        """Undo `set_aside`, so that the inbox's future notifications use the shared credit again."""
+        """Undo `set_aside`: the inbox's future notifications count against the shared receive window again."""
         inbox.aside = False
         self.set_aside_any = any(one.aside for one in self._inboxes.values())
         self._stale = True
@@ -257,7 +257,7 @@ class Delivery:
     # Credit
 
     def took(self, notification: Notification, *, again: bool = False) -> None:
-        """Record that one inbox has handed out the notification. `Stream.__anext__` inlines this.
+        """Record that one stream has passed the notification to the application. `Stream.__anext__` inlines this.
 
         Args:
             again: Whether it was discarded unread, so that a durable session must redeliver it.
@@ -269,7 +269,7 @@ class Delivery:
                 notification._positions.took(notification.position, again=again)
 
     def report(self) -> int | None:
-        """Return the consumed count to report, or None if it has not changed."""
+        """Return the number of consumed notifications to report to the broker, or None if it has not changed."""
         if self.taken == self.reported:
             return None
         self.mark_reported()
@@ -281,7 +281,7 @@ class Delivery:
 
     @property
     def at_rest(self) -> bool:
-        """Whether every received notification is consumed and reported."""
+        """Whether the application has consumed every received notification, and the broker has been informed."""
         if self.positions is not None:
             return self.positions.at_rest
         return self.received == self.taken == self.reported
@@ -530,7 +530,7 @@ class Delivery:
         return touched
 
     def notify_results(self, frame: Notify, *, counted: bool) -> set[Inbox]:
-        """Dispatch rule results like `notify`, but without deduplication. See `deliver` for `counted`.
+        """Dispatch a frame of stateful rules' results, without deduplication. `counted`: they use flow control credit.
 
         A rule may emit an old publication, or the same one twice, so watermarks do not apply.
         """
@@ -605,7 +605,7 @@ class Delivery:
         self.duplicates += count
 
     def hold(self, count: int) -> None:
-        """Count notifications as received that are delivered or skipped later."""
+        """Count notifications as received now, although they are only delivered or skipped later."""
         self.received += count
 
     def _look_up(self, key: bytes) -> tuple[tuple[int, ...], tuple[Inbox, ...], int]:

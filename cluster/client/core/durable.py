@@ -1,4 +1,4 @@
-"""Move a durable session's unread notifications between inboxes, or back to the broker.
+"""Move a durable session's unread notifications between the streams' queues (inboxes), or back to the broker.
 
     give back   When an unread stream is set aside (`unread.py`), its notifications return to the broker's disk. They
                 are kept in `Inbox.returned`, with any new arrivals, until the broker confirms.
@@ -20,15 +20,15 @@ from cluster.client.core.positions import Positions
 
 
 class DurableInboxes:
-    """Moves notifications of a durable session between its inboxes, and back to the broker."""
+    """Moves a durable session's notifications between the streams' queues (inboxes), and back to the broker."""
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
-        """(inbox, subscription numbers) that were resumed while `left_behind` was giving its notifications back."""
+        """(inbox, subscription numbers) resumed while their earlier notifications were being returned to the broker."""
 
     def session_began(self, positions: Positions) -> None:
-        """Start a new durable session, in which no inbox is set aside."""
+        """Start a new durable session, in which every stream takes part in flow control again."""
         delivery = self._delivery
         delivery.session_began(positions)
         self.keep_returned(delivery.inboxes)
@@ -64,7 +64,7 @@ class DurableInboxes:
                 self.given_back(heir)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
-        """Requeue the returned notifications, because the broker refused them or the session was replaced."""
+        """Requeue notifications that were being returned to the broker, after a refusal or a change of session."""
         for inbox in inboxes:
             if inbox.returned is not None:
                 inbox.queue.extendleft(reversed(inbox.returned))
@@ -77,14 +77,14 @@ class DurableInboxes:
                 self._hand_on(former, numbers, heir)
 
     def leave_behind(self, numbers: Iterable[int]) -> None:
-        """Route these subscriptions to the `left_behind` inbox until they are resumed."""
+        """Route an earlier program's subscriptions to a shared queue (`left_behind`) until this one resumes them."""
         if self._delivery.left_behind is None:
             self._delivery.left_behind = Inbox()
         for number in numbers:
             self._delivery.open(number, self._delivery.left_behind)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
-        """Move these subscriptions and their notifications from `left_behind` to the inbox."""
+        """Resume an earlier program's subscriptions: move them and their queued notifications to this inbox."""
         former = self._delivery.left_behind
         assert former is not None, "nothing was left behind"
         for number in numbers:
@@ -98,7 +98,7 @@ class DurableInboxes:
         self._hand_on(former, numbers, inbox)
 
     def collect(self, wide: Inbox) -> None:
-        """Move all unread notifications to the client-wide inbox, in position order.
+        """Move all unread notifications, in order, to the queue of the client-wide stream (`Client.notifications`).
 
         A resumed session's backlog arrives right after the login, often before the application opens that stream.
         """

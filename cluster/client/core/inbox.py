@@ -9,7 +9,7 @@ from cluster.errors import KittiwakeError, PolicyError
 from cluster.language.queue_policy import BLOCK, DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY, policy_of
 
 UNREAD = "unread"
-"""The drop reason for notifications of a `block` stream that is never read."""
+"""The reason recorded when notifications are dropped because a stream with the policy `block` is never read."""
 
 
 class Inbox:
@@ -67,7 +67,7 @@ class Inbox:
         return self.policy not in (BLOCK, DISCONNECT)
 
     def shed(self, most: int, totals: Counter[str]) -> None:
-        """Apply the policy to a set-aside stream with more than `most` notifications. Drops also count in `totals`."""
+        """Drop an unread stream's notifications beyond `most`, as its policy allows. Also count them in `totals`."""
         queue = self.queue
         if len(queue) <= most or not (self.lossy or self.overflows):
             return

@@ -57,9 +57,9 @@ class FormerSession:
         self._arrived = delivery.received
         self.over = False
         self.is_whole = False
-        """Whether the old connection was read up to its Bye."""
+        """Whether the old connection was read to its orderly end, the broker's Bye frame."""
         self.successor: int | None = None
-        """The new session's id, from its Welcome."""
+        """The id of the session at the new connection point, from its Welcome frame."""
         self._output = list(unwritten)
 
     def take_output(self) -> list[bytes]:
@@ -68,12 +68,12 @@ class FormerSession:
         return output
 
     def confirm(self) -> None:
-        """Queue Moved, which notifies the old connection point that the new session has all subscriptions."""
+        """Queue the Moved frame, which informs the old connection point that the new session has all subscriptions."""
         if not self.over:
             self._output.append(encode_frame(Moved(self.successor)))
 
     def leave(self) -> None:
-        """Queue Goodbye on the old connection, because the client is closing."""
+        """Queue the Goodbye frame on the old connection, because the client is closing."""
         if not self.over:
             self._output.append(encode_frame(Goodbye()))
 
@@ -139,7 +139,7 @@ class FormerSession:
                 self._held[one.key] = one
 
     def hold_valid(self, frame: NotifyValid) -> None:
-        """Buffer a NotifyValid frame from the new connection until the old one has closed."""
+        """Buffer a frame of retained publications from the new connection until the old one has closed."""
         self._held_valid.append(frame)
 
     def end(self) -> set[Inbox]:

@@ -33,7 +33,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     _numbers: bytes | tuple[int, ...]
     """The matching subscription ids, as received (uint32 column) or decoded and sorted."""
     _holders: int
-    """The number of streams that have not consumed it yet. At 0 or below, it uses no credit."""
+    """How many streams have yet to consume this notification. At 0 or below, it uses no flow control credit."""
     _decoded: dict[str, Value] | None = None
     position: int = 0
     """The notification's permanent position in a durable session, otherwise 0. Positions increase but can have gaps."""
@@ -41,7 +41,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     """Whether it may already have been delivered, to this program or an earlier one, without an acknowledgement."""
     _positions: Positions | None = None
     initial: bool = False
-    """Whether it is a retained publication, or rule state re-emitted for `Subscription.current`, rather than live."""
+    """Whether this is initial state (a retained publication, or a reply to `Subscription.current`) rather than live."""
 
     _facts: Facts | None = None
     _content: Content | None = None
@@ -118,7 +118,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def _rule_facts(self) -> Facts | None:
-        """The metadata from the subscription's rule, or from the condition that published this result."""
+        """The metadata of a rule result (event kind, key, times), or None for an ordinary publication."""
         if self._facts is None and self._run[0].startswith(PUBLISHER_PREFIX):
             self.attributes  # noqa: B018  decodes both
         return self._facts
@@ -139,7 +139,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def per(self) -> Value | tuple[Value, ...]:
-        """The value of the rule's `per` attribute, a tuple if there are several, or None without `per`."""
+        """The key of this result: the value of the attribute that the rule groups by (`per`), a tuple, or None."""
         key = None if self._rule_facts is None else self._rule_facts.key
         if key is None:
             return None
@@ -162,7 +162,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def number(self) -> int:
-        """The number of this result of the rule, from 1, or 0 without a rule. A gap means that results were dropped."""
+        """This result's serial number within its rule, from 1, or 0 without a rule. Gaps mean dropped results."""
         return 0 if self._rule_facts is None else self._rule_facts.number
 
     @property

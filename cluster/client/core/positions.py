@@ -30,7 +30,7 @@ State = Literal["queued", "taken", "refused"]
 
 
 class Positions:
-    """The acknowledgement state of one durable session, across all connections that resume it.
+    """Tracks which notifications of one durable session are acknowledged, across all connections that resume it.
 
     Args:
         manual: Whether only `acknowledge` settles a notification. Otherwise, consuming it does.
@@ -51,7 +51,7 @@ class Positions:
         self._handed: set[int] = set()  # those in `_seen` that are not yet reported
         self._reported = 0
         self.queued = 0
-        """The number of notifications in the state "queued"."""
+        """The number of notifications that have arrived and that the application has not consumed yet."""
 
     @property
     def outstanding(self) -> int:
@@ -67,7 +67,7 @@ class Positions:
 
     @property
     def at_rest(self) -> bool:
-        """Whether no notification is queued and no report is pending."""
+        """Whether no notification is waiting to be read, and nothing remains to be reported to the broker."""
         return not (self.queued or self._singles or self._refused or self._handed or self.upto > self._reported)
 
     def connecting(self) -> None:
@@ -174,7 +174,7 @@ class Positions:
             self._above = {one for one in self._above if one > upto}
 
     def report(self) -> list[bytes]:
-        """Return the encoded Consumed and Settle frames for everything not yet reported on this connection."""
+        """Return the frames (Consumed, Settle) for acknowledgements, refusals and deliveries not yet reported."""
         frames = []
         upto = self.upto
         self._tidy()

@@ -66,7 +66,7 @@ from cluster.wire.frames import (
 )
 
 SERVER_FRAME_BYTES_MAX = 64 * 1024 * 1024
-"""Larger frames indicate corruption or another protocol: any four ASCII letters read as a length exceed this."""
+"""The frame size limit. It also detects text protocols: any four ASCII letters, read as a length, exceed it."""
 SILENT_TICKS_MAX = 3
 LOGIN_RETRIES = 20
 """Consecutive refused logins that a previously authenticated client retries (about 75 s with the default backoff).
@@ -119,7 +119,7 @@ class ClientProtocol:
         self.durable_inboxes = DurableInboxes(self.delivery)
         self._unread = Unread(self.delivery)
         self.welcome: Welcome | None = None
-        """The Welcome frame of the latest connection."""
+        """The broker's reply to the latest login (the Welcome frame)."""
         self.durable = durable
         self.sessions = 0
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
@@ -134,9 +134,9 @@ class ClientProtocol:
         self._refused_logins = 0
         self._restored_reported = False
         self._sent_set_aside = False
-        """Whether a SetAside request was ever sent, so that the broker may have paused subscriptions."""
+        """Whether the client has ever asked the broker to pause unread subscriptions (a SetAside request)."""
         self._read_since = False
-        """Whether a set-aside stream is being read again, so that `take_output` must update the broker."""
+        """Whether a stream that was paused as unread is being read again, and the broker has yet to be informed."""
         self.positions_changed: Callable[[], None] = lambda: None
         """Called when the application acknowledges or refuses a notification."""
         self.former: FormerSession | None = None
@@ -148,7 +148,7 @@ class ClientProtocol:
     # Connection lifecycle
 
     def connection_made(self, user: str = "", password: str = "") -> None:
-        """Start a new connection by queueing Hello."""
+        """Start a new connection by queueing the login frame (Hello)."""
         assert self.state == "no connection", f"a connection was made while {self.state}"
         self.state = "greeting"
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
@@ -190,7 +190,7 @@ class ClientProtocol:
             self._output.append(encode_frame(RenewToken(token)))
 
     def leave(self, *, end_session: bool = False) -> None:
-        """Queue a final consumption report and Goodbye. `end_session` also deletes the durable session."""
+        """Queue the last acknowledgements and the Goodbye frame. `end_session` also deletes the durable session."""
         if self.state == "open":
             self._report(self._output)
             self._output = [*self.take_output(), encode_frame(Goodbye(end_session))]
@@ -232,7 +232,7 @@ class ClientProtocol:
         return output
 
     def report_consumed(self) -> None:
-        """Queue a consumption report now, even if less than a quarter of the window was consumed."""
+        """Queue a report of consumed notifications now, without waiting for the usual quarter of the receive window."""
         if self.state == "open":
             self._report(self._output)
 
@@ -240,7 +240,7 @@ class ClientProtocol:
         return self.state == "ended"
 
     def receive(self, data: bytes) -> list[Outcome]:
-        """Process any chunk of received bytes, and return the outcomes in order."""
+        """Process any chunk of received bytes, and return the resulting events for the connection to act on."""
         if self.state in ("no connection", "ended"):
             return []
         self._silent_ticks = 0
@@ -383,7 +383,7 @@ class ClientProtocol:
     # Unread streams
 
     def set_aside_unread(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Set unread streams aside and return them; see `Unread.look`. A durable session needs the broker's support."""
+        """Find and return unread streams, and stop them from filling the shared receive window; see `Unread.look`."""
         unread = self._unread.look(waiting)
         if self.delivery.positions is not None and self.sets_aside:
             for inbox in unread:
@@ -395,12 +395,12 @@ class ClientProtocol:
         return self.state == "open" and self.welcome is not None and self.welcome.sets_aside
 
     def read_again(self, inbox: Inbox) -> None:
-        """Resume a stream that was set aside, because it is being read again."""
+        """Resume a stream that was paused as unread, because the application is reading it again."""
         self.delivery.share_again(inbox)
         self._read_since = self.delivery.positions is not None
 
     def open_wide(self, wide: Inbox) -> None:
-        """Route all notifications to the client-wide inbox, and resume every stream that was set aside."""
+        """Route all notifications to the client-wide stream's inbox, and resume every stream paused as unread."""
         for inbox in self.delivery.inboxes:
             if inbox.aside:
                 self.read_again(inbox)
@@ -409,7 +409,7 @@ class ClientProtocol:
             self.durable_inboxes.collect(wide)
 
     def _resend_set_aside(self) -> None:
-        """Resend the set-aside state on a new connection, because the previous request may have been lost."""
+        """Resend the list of paused (unread) subscriptions on a new connection, in case the last one was lost."""
         delivery = self.delivery
         if not self.sets_aside or delivery.positions is None:
             self.durable_inboxes.keep_returned(delivery.inboxes)
@@ -424,7 +424,7 @@ class ClientProtocol:
         self._read_since = bool(read)
 
     def _send_set_aside(self, given_back: Collection[Inbox] = ()) -> None:
-        """Send SetAside with the numbers of all unread subscriptions.
+        """Ask the broker to pause exactly the subscriptions whose streams are not being read (a SetAside request).
 
         Args:
             given_back: Inboxes whose notifications return to the broker, including those that arrive before its reply.

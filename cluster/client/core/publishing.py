@@ -30,7 +30,7 @@ FRAME_OVERHEAD = 64
 
 
 class Offer:
-    """The encoded publications of one publish call or batch, which are admitted to the window together.
+    """The encoded publications of one publish call or batch, which enter the flow control window together.
 
     Attributes:
         first_sequence: The first publication's sequence number, or 0 until the offer is admitted.
@@ -79,13 +79,13 @@ class Offer:
         self.withdrawn = False
 
     def notify(self) -> None:
-        """Call the `changed` callback, if any. The shell does this for each offer that `Publishing` returns."""
+        """Call the `changed` callback, if any. The I/O layer does this for each offer that `Publishing` returns."""
         if self.changed is not None:
             self.changed(self)
 
 
 class _Chunk:
-    """Consecutive publications `packed[start:]` with the same acknowledgement level and validity.
+    """Consecutive publications, `packed[start:]`, with the same acknowledgement level and retention period.
 
     `keys` is parallel to `packed`, or empty if no publication has a replacing key.
     """
@@ -146,13 +146,13 @@ class Publishing:
         self._in_flight_upto = self.acknowledged
         """The last sequence number sent on this connection, or `acknowledged` if that is higher."""
         self._size = 0
-        """The bytes of all admitted, unacknowledged publications."""
+        """The bytes of all publications that have a sequence number and are not acknowledged yet."""
         self._in_flight_size = 0
         self._offers: deque[Offer] = deque()
         self._waiting: deque[_Chunk] = deque()
         self._sent: deque[_Chunk] = deque()
         self._unsettled: deque[Offer] = deque()
-        """Admitted offers that are waiting for an acknowledgement, in sequence order."""
+        """The publish calls (offers) that have sequence numbers and await an acknowledgement, in sequence order."""
 
     @property
     def unacknowledged(self) -> int:
@@ -160,7 +160,7 @@ class Publishing:
 
     @property
     def waiting_bytes(self) -> int:
-        """The bytes of admitted publications that have not been sent."""
+        """The bytes of publications that have a sequence number but have not been sent."""
         return self._size - self._in_flight_size
 
     @property
@@ -178,7 +178,7 @@ class Publishing:
         return False
 
     def withdraw(self, offer: Offer) -> list[Offer]:
-        """Withdraw the offer unless it is already admitted, and return the offers that can now be admitted."""
+        """Cancel a publish call (offer) unless it has sequence numbers. Return the waiting offers that now fit."""
         if offer.first_sequence == 0:
             offer.withdrawn = True
             offer.packed = ()
@@ -188,7 +188,7 @@ class Publishing:
     # Connection events
 
     def connected(self, window: int, window_bytes: int, frame_bytes: int) -> list[Offer]:
-        """Apply a new connection's limits, and return the offers that can now be admitted."""
+        """Apply a new connection's limits, and return the waiting publish calls (offers) that now fit the window."""
         assert not self._sent, "the last connection was not ended"
         self.window, self.window_bytes, self.frame_bytes = window, window_bytes, frame_bytes
         self._connected = True
@@ -203,7 +203,7 @@ class Publishing:
         self._in_flight_size = 0
 
     def acknowledge(self, frame: Acknowledged) -> list[Offer]:
-        """Apply a cumulative acknowledgement, and return the offers that it settles or admits, in order.
+        """Apply a cumulative acknowledgement. Return the publish calls (offers) that it completes or unblocks.
 
         Raises:
             CodecError: The frame acknowledges a sequence number that was never used.
@@ -262,7 +262,7 @@ class Publishing:
         return frames
 
     def abandon(self) -> list[Offer]:
-        """Discard all publications when the client ends, and return the unsettled offers, now marked as lost."""
+        """Discard all publications when the client ends. Return the unfinished publish calls, marked as lost."""
         lost = [*self._unsettled, *(offer for offer in self._offers if not offer.withdrawn)]
         for offer in lost:
             offer.lost = True
@@ -369,7 +369,7 @@ class Publishing:
         return size
 
     def _reject(self, rejected: list[tuple[int, str]], upto: int) -> int:
-        """Record the rejections in their offers, and return how many were new."""
+        """Record each rejected publication in its publish call (offer), and return how many rejections were new."""
         count = 0
         for sequence, reason in rejected:
             if not self.acknowledged < sequence <= upto:

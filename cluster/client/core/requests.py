@@ -46,7 +46,7 @@ from cluster.wire.frames import (
 NUMBER_COUNT = 1 << SUBSCRIPTION_BITS
 
 RESTORES_IN_FLIGHT = 64
-"""Maximum restore requests in flight during a migration, which is about 4 ms of work for the broker."""
+"""Maximum resubscribe requests in flight while a client migrates, which is about 4 ms of work for the broker."""
 NO_NUMBER = -1
 """The subscription number of a request that concerns no subscription."""
 
@@ -132,9 +132,9 @@ class Requests:
         """Unanswered requests by id, in the order in which they were made."""
         self._restoring: set[int] = set()
         self._to_restore: deque[int] = deque()
-        """The numbers of subscriptions whose restore request has not been sent yet."""
+        """The numbers of subscriptions that still have to be resent to the broker after a reconnect."""
         self.context: dict[str, ContextValue] = {}
-        """The confirmed values of `$names`. The dict is replaced and never modified in place."""
+        """The confirmed values of the filters' `$name` variables. The dict is replaced, never modified in place."""
         self._next_id = 1
         self._next_number = 0
         self._connected = False
@@ -212,7 +212,7 @@ class Requests:
         return self._request("unpublish", NO_NUMBER, "", "", settled, instance, sequence, key)
 
     def set_aside(self, numbers: bytes, kept: bytes, settled: Callable[[Request], None]) -> Request:
-        """Send a SetAside request. Unlike other requests, it is not resent after a reconnect."""
+        """Ask the broker to pause unread subscriptions. Unlike other requests, this is not resent after a reconnect."""
         request = Request(self._next_id, "set aside", NO_NUMBER, "", "", settled)
         request.numbers, request.kept = numbers, kept
         self._next_id += 1
@@ -225,7 +225,7 @@ class Requests:
         return self._request("check fit", number, "", "", None)
 
     def define(self, frame: Define) -> Request:
-        """Request that a condition be defined or removed, or that conditions be listed."""
+        """Request that a condition (a named rule run by the cluster) be defined or removed, or that all be listed."""
         request = Request(self._next_id, "define", NO_NUMBER, "", "", None)
         request.define = replace(frame, request=request.id)
         self._next_id += 1
@@ -241,13 +241,13 @@ class Requests:
     def set_context(
         self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None
     ) -> Request:
-        """Request new values for `$names`. None removes a name."""
+        """Request new values for the filters' `$name` variables. None removes a variable."""
         return self._request("context", NO_NUMBER, "", "", settled, values=values)
 
     def connected(
         self, *, waiting: bool = False, held: Collection[int] = (), context: Mapping[str, ContextValue] | None = None
     ) -> None:
-        """Restore the context and subscriptions on a new connection, and resend the pending requests.
+        """Restore the filter variables and subscriptions on a new connection, and resend the pending requests.
 
         Args:
             waiting: Whether the client is migrating. Restores are then paced and other requests wait for `finish_move`,
@@ -274,7 +274,7 @@ class Requests:
             request.repeated = False
 
     def _restore(self, most: int) -> None:
-        """Send restore requests until `most` are in flight or none remain."""
+        """Resend subscriptions after a reconnect, until `most` requests are in flight or none remain."""
         while self._to_restore and len(self._restoring) < most:
             number = self._to_restore.popleft()
             entry = self._entries[number]
@@ -291,7 +291,7 @@ class Requests:
                     self._send(request)
 
     def disconnected(self) -> None:
-        """Handle a lost connection by dropping restore and SetAside requests, which the next connection recreates."""
+        """Handle a lost connection: drop the resubscribe and pause requests, which the next connection recreates."""
         self._connected = self._waiting = False
         self._output.clear()
         for id in (*self._restoring, *(one.id for one in self._pending.values() if one.kind == "set aside")):

@@ -44,13 +44,13 @@ class Served:
         self.came(live)
 
     def came(self, live: Watermarks) -> None:
-        """Record the previous connection's live watermarks, if it completed its retained publications. Keeps `live`."""
+        """Keep each publisher's last live sequence number on the old connection, if all retained ones had arrived."""
         if self._whole:
             self._live = live
 
 
 class ServedInContext:
-    """Deduplicates notifications for the subscriptions in `numbers`, which have `$names` and initial="valid"."""
+    """Deduplicates notifications for subscriptions that use `$name` variables and request retained publications."""
 
     def __init__(self) -> None:
         self.numbers: set[int] = set()

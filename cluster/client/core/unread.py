@@ -25,11 +25,11 @@ from cluster.client.core.inbox import Inbox
 from cluster.language.queue_policy import DISCONNECT
 
 QUIET_LOOKS = 5
-"""A stream that makes no progress for this many inspections counts as unread."""
+"""A stream from which nothing is read during this many periodic checks counts as unread."""
 LONG_LOOKS = 100
-"""Replaces QUIET_LOOKS for a stream that has been read before, or while no other stream is being read."""
+"""The idle checks before a stream counts as unread, if it has been read before or no other stream is being read."""
 FORGOTTEN_LOOKS = 30
-"""For how many inspections a full, never-read stream may block publishers while other streams are being read."""
+"""For how many periodic checks a full, never-read stream may block publishers while other streams are being read."""
 
 
 class Unread:
@@ -37,7 +37,7 @@ class Unread:
         self._delivery = delivery
 
     def look(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Inspect the streams and return those to set aside. In a non-durable session, also set them aside.
+        """Return the unread streams that should stop using the receive window. Unless durable, also exclude them.
 
         Args:
             waiting: The inboxes on which a reader is currently waiting.
@@ -69,7 +69,7 @@ class Unread:
     # Durable sessions
 
     def _of_session(self, inboxes: Collection[Inbox], waiting: Collection[Inbox]) -> list[Inbox]:
-        """Return at most one durable stream to set aside.
+        """Return at most one unread stream of a durable session, which the broker should pause.
 
         Each needs its own SetAside request, which lists the shared notifications that other streams have received.
         """
@@ -102,7 +102,7 @@ class Unread:
         return not inbox.overflows
 
     def _look_after(self, inbox: Inbox) -> None:
-        """Return a set-aside stream to the shared window if it is being read again or must apply backpressure."""
+        """Put an excluded stream back under flow control, if it is being read again or must apply backpressure."""
         emptied = inbox.idle == 0 and len(inbox.queue) <= self._delivery.full_window // 4
         if emptied or self._holds(inbox):
             self._delivery.share_again(inbox)
