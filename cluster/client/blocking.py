@@ -167,7 +167,7 @@ class BlockingClient:
 
     @property
     def held(self) -> Mapping[int, str]:
-        """The filters, by id, of an earlier program's unresumed durable subscriptions; see `Client.held`."""
+        """The filters, by id, of durable subscriptions that an earlier program left open; see `Client.held`."""
         return self._client.held
 
     def take_up(self, id: int) -> BlockingSubscription:
@@ -465,7 +465,7 @@ class BlockingSubscription(BlockingStream[Subscription]):
         return valid
 
     def current(self) -> None:
-        """Ask the subscription's rule to re-emit its current state; see `Subscription.current`."""
+        """Ask the subscription's rule to resend its state, such as active alarms; see `Subscription.current`."""
         self._thread.run(self._stream.current())
 
     def update(self, filter: FilterLike) -> None:

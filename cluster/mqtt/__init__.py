@@ -1,4 +1,4 @@
-"""MQTT 3.1.1 and 5: the packet codec, and the translation between packets and the connection point's frames.
+"""MQTT 3.1.1 and 5: the packet codec, and the translation between packets and the broker's native protocol frames.
 
 reasons             reason codes, and the error for protocol violations
 packets             the fifteen packet types

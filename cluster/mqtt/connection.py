@@ -1,4 +1,4 @@
-"""The state machine of one MQTT client. It translates the client's packets to frames, and frames to packets.
+"""The state machine of one MQTT client. It translates between MQTT packets and the broker's native protocol frames.
 
     packet                    frame                           module
     CONNECT                   Hello
@@ -83,7 +83,7 @@ BEHIND: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
 
 DELIVERIES: Final = 1 << 30
-"""The `max_deliver` of a persistent session. It is effectively unlimited, because MQTT has no redelivery limit."""
+"""The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
 
 _ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 _NO_IDENTIFIERS: Final = KeptIdentifiers({}, {}, [])
@@ -103,7 +103,7 @@ _BYES = {
     "redirect": Reason.SERVER_UNAVAILABLE,
     "unavailable": Reason.SERVER_UNAVAILABLE,
 }
-"""The reason code in CONNACK or DISCONNECT for each Bye code."""
+"""The MQTT reason code, in CONNACK or DISCONNECT, for each code with which the broker closes a connection."""
 
 _IN_CONNACK = {
     Reason.KEEP_ALIVE_TIMEOUT: Reason.UNSPECIFIED_ERROR,
@@ -120,7 +120,7 @@ _IN_DISCONNECT = {
 
 
 class TickTime(msgspec.Struct, gc=False):
-    """The time of the next Tick, which is 0 until that Tick occurs.
+    """A shared placeholder for the time of the next periodic timer event (Tick). It holds 0 until that event.
 
     Reads are stamped with the next Tick rather than the previous one. Otherwise a stall of this process would count as
     silence of the client.
@@ -130,7 +130,7 @@ class TickTime(msgspec.Struct, gc=False):
 
 
 class MqttConnection:
-    """Translates one client's packets to frames and back, and enforces its keep-alive."""
+    """Translates between one client's MQTT packets and native protocol frames, and enforces its keep-alive."""
 
     def __init__(
         self, number: int, settings: MqttSettings, topics: KnownTopics, payloads: PayloadReader, *, has_users: bool
@@ -160,21 +160,21 @@ class MqttConnection:
         self._is_in = self._is_idle = self._has_answers = False
         self._welcomed: Welcome | None = None
         self._listed = 0
-        """How many of a resumed session's subscriptions are still to arrive in Held frames."""
+        """How many of a resumed session's subscriptions the connection point has yet to list (in Held frames)."""
         self._identifiers = _NO_IDENTIFIERS
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
         self._waiting: deque[Packet | BrokenStream] = deque()
-        """Packets that wait for Welcome or for credit."""
+        """Received packets that wait for the login to complete or for flow control credit."""
         self._resumed: list[tuple[int, str]] = []
         """A resumed session's subscriptions that are not parsed yet."""
         self._deferred: list[ServerFrame] | None = None
-        """Frames held back until the resumed subscriptions are parsed; None if none need to be."""
+        """Frames from the broker that wait until a resumed session's subscriptions are parsed; otherwise None."""
         self._expiry_s = 0
         """The session expiry interval; 0 ends the session with the connection."""
         self._heard: TickTime | None = None
-        """The first Tick after the last read."""
+        """The first timer event after the client last sent data, from which its keep-alive is measured."""
         self._partial_ms: int | None = None
-        """When the incomplete packet was first noticed, on the Tick clock."""
+        """When the timer first found a partly received packet in the buffer, or None if there is none."""
 
     @property
     def waits_to_publish(self) -> bool:
@@ -189,7 +189,7 @@ class MqttConnection:
     # From the client ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes, now_us: int, next_tick: TickTime | None = None) -> bool:
-        """Handle bytes from the client. Return False if they have at most added frames to `link.to_broker`.
+        """Handle bytes from the client. Return False if the only effect, if any, is new frames for the broker.
 
         Args:
             next_tick: The keep-alive restarts at this Tick; by default, at the next call of `tick`.
@@ -217,7 +217,7 @@ class MqttConnection:
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client)
 
     def _work(self) -> None:
-        """Handle the waiting packets in order, until one is blocked."""
+        """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
         first = len(link.to_broker)
         try:
@@ -287,7 +287,7 @@ class MqttConnection:
             raise protocol_error("AUTH without an authentication method in CONNECT")
 
     def _login(self, packet: ConnectPacket) -> None:
-        """Translate CONNECT to Hello."""
+        """Translate CONNECT to the broker's native login frame (Hello)."""
         link = self.link
         if self._connect is not None:
             raise protocol_error("a second CONNECT")
@@ -394,7 +394,7 @@ class MqttConnection:
             self._work()
 
     def _see_welcomed(self) -> None:
-        """Send CONNACK once Welcome has arrived and all resumed subscriptions are parsed."""
+        """Send CONNACK once the broker has accepted the login and all resumed subscriptions are parsed."""
         if self._welcomed is None or self._listed > 0:
             return
         assert self._connect is not None, "Welcome before Hello"
@@ -463,8 +463,8 @@ class MqttConnection:
         self.link.is_over = True
 
     def send_metrics(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
-        """Send new `$SYS` metrics, unless the socket's write buffer is full. See `system_messages` for the
-        arguments.
+        """Send changed `$SYS` metrics to the client, unless the socket's write buffer is full. See `system_messages`
+        for the arguments.
         """
         subscriptions = self._subscribing.below_system_topics()
         self.link.wants_metrics = bool(subscriptions)

@@ -1,4 +1,4 @@
-"""Converts one client's Notify and NotifyValid frames to PUBLISH packets.
+"""Converts one client's notifications, both live (Notify frames) and retained (NotifyValid), to PUBLISH packets.
 
 A client gets one copy of each publication, with the identifiers and the highest QoS of all matching subscriptions. With
 several copies, Home Assistant and Node-RED would act several times. A shared subscription gets its own copy, and so
@@ -37,7 +37,7 @@ _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]
 
 
 class Delivering:
-    """Builds the packets for one client's notifications, and passes them to `Exchanges`.
+    """Builds the PUBLISH packets for one client's notifications. `Exchanges` sends them and awaits the replies.
 
     A notification is identified by its position in a persistent session. In other sessions the position is always 1.
     """
@@ -77,7 +77,7 @@ class Delivering:
             first += count
 
     def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: tuple[int, ...]) -> Sequence[bytes]:
-        """Encode the notifications that `plain_delivery.py` can handle. Return empty bytes for each of the others."""
+        """Encode the simple QoS 0 notifications by the fast path. Return empty bytes for each of the others."""
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
             return [b""] * len(matches)
         if len(numbers) != len(matches):
@@ -109,7 +109,7 @@ class Delivering:
         mark: int,
         facts: Facts | None,
     ) -> dict[str, PublishPacket]:
-        """Return a notification's packets by copy name. `mark` holds the flags of `Notify.redelivered`."""
+        """Return a notification's PUBLISH packets, one per group of subscriptions. `mark` holds its delivery flags."""
         topic, content = _message(attributes, publisher)
         if topic.startswith(BROKER_TOPICS):
             return {}  # an SDK client must not impersonate the broker
@@ -145,7 +145,7 @@ class Delivering:
         return packets
 
     def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[MqttSubscription]]:
-        """Group the subscriptions that receive a publication by `MqttSubscription.copy_name`."""
+        """Group the subscriptions that receive a publication, so that each group can share one PUBLISH."""
         copies: dict[str, list[MqttSubscription]] = {}
         for number in numbers:
             named = self._subscribing.by_number.get(number)

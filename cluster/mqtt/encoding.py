@@ -83,7 +83,6 @@ def encode(packet: Packet, version: int) -> bytes:
 
 
 def encode_publish(packet: PublishPacket, version: int) -> bytes:
-    """Encode a PUBLISH."""
     topic = packet.topic.encode()
     if len(topic) > 65_535:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a topic of {len(topic)} bytes; MQTT carries 65535")

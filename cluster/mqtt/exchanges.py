@@ -25,10 +25,10 @@ from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import SentMessage
 
 IN_FLIGHT_MAX = 100
-"""Maximum number of exchanges in flight for a client that sets no Receive Maximum."""
+"""Maximum unacknowledged QoS 1 and 2 messages sent to a client that sets no Receive Maximum."""
 IDENTIFIERS = 65_535
 STORED = 4096
-"""When a persistent session uses more packet identifiers than this, completed exchanges are no longer stored."""
+"""When a persistent session has more packet identifiers in use than this, completed deliveries are not recorded."""
 CHANGES_PER_FRAME = 64
 ALIAS_BYTES = 1 << 20
 """Memory limit for one client's topic aliases, enough for about 8,000 typical topics. Further topics get no alias."""
@@ -39,18 +39,18 @@ _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
 class _OpenNotification(msgspec.Struct):
-    """A notification that is not settled yet."""
+    """A notification whose delivery to the MQTT client is not yet complete."""
 
     position: int
-    """Its position in a persistent session; 0 if the session no longer has it."""
+    """The notification's position in a persistent session; 0 if the session no longer has it."""
     unfinished: int = 1
-    """How many of its packets are waiting or in flight."""
+    """How many of the notification's PUBLISH packets are waiting to be sent or acknowledged."""
     packet_ids: list[int] = []
-    """The identifiers of its completed exchanges that are still stored."""
+    """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
 
 
 class Exchanges:
-    """The outgoing PUBLISH packets of one client."""
+    """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
     def __init__(self, link: MqttLink) -> None:
         self._link = link
@@ -62,22 +62,22 @@ class Exchanges:
         self._sent: dict[int, SentMessage] = {}
         """The state of every packet identifier in use."""
         self._in_flight: dict[int, _OpenNotification] = {}
-        """The exchanges that are active on this connection, by packet identifier."""
+        """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
         self._earlier: dict[int, dict[int, int]] = {}
-        """Packet identifiers from earlier connections, by position and copy, until the notification is redelivered."""
+        """Packet identifiers from earlier connections that await redelivery, by session position and PUBLISH copy."""
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification]] = deque()
-        """Packets that wait for the Receive Maximum to allow them, each with its copy and notification."""
+        """Packets that wait for the client's Receive Maximum, as (packet, id of this copy, its notification)."""
         self._done: list[int] = []
-        """Positions of finished notifications that are not yet reported. `_freed` has their packet identifiers."""
+        """The session positions of fully delivered notifications, not yet reported to the connection point."""
         self._freed: list[int] = []
         self._unstored: dict[int, SentMessage | None] = {}
-        """Changes to `_sent` that are not yet passed to the connection point."""
+        """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
         self._blocked: dict[int, list[bytes]] = {}
-        """Packets that wait for a disk write, by request number; under 0 until the request is made."""
+        """Packets that wait for a disk write, by the number of the write request. The key is 0 until it is made."""
         self._consumed = self._last_id = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
-        """Restore the exchanges of earlier connections. `gone` lists the positions that will not be redelivered."""
+        """Restore unfinished QoS handshakes after a reconnect. `gone` lists the positions that are not redelivered."""
         self._sent.update(sent)
         for packet_id, one in sent.items():
             self._earlier.setdefault(one.position, {})[one.copy] = packet_id
@@ -87,9 +87,7 @@ class Exchanges:
     # Sending ------------------------------------------------------------------------------------------------------
 
     def send(self, position: int, packets: Mapping[str, PublishPacket]) -> None:
-        """Send a notification's packets, if any. `packets` is keyed by copy names, which are stable across
-        redelivery.
-        """
+        """Send a notification's PUBLISH packets, if any. Each key names one copy, and stays the same on redelivery."""
         notification = _OpenNotification(position)
         earlier = self._earlier.pop(position, {})
         for name, packet in packets.items():
@@ -113,7 +111,7 @@ class Exchanges:
 
     @property
     def takes_plain(self) -> bool:
-        """Whether `send_plain` may be used: there are no topic aliases and no exchanges from earlier connections."""
+        """Whether the QoS 0 fast path may be used: there are no topic aliases and no handshakes left to resume."""
         return not self.aliases_max and not self._earlier
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
@@ -122,7 +120,7 @@ class Exchanges:
         self._done += positions
 
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
-        """Finish exchanges whose PUBLISH is not resent. QoS 2 still needs PUBREL to free the client's identifier."""
+        """Finish an earlier connection's handshakes whose PUBLISH is not resent. QoS 2 still needs a PUBREL."""
         for packet_id in earlier.values():
             if self._sent[packet_id].due in (PacketType.PUBREC, PacketType.PUBCOMP):
                 notification.unfinished += 1
@@ -216,7 +214,7 @@ class Exchanges:
     # The connection point -----------------------------------------------------------------------------------------
 
     def _record(self, packet_id: int, sent: SentMessage | None) -> None:
-        """Record the state of an exchange. None frees its packet identifier."""
+        """Record the state of an outgoing QoS 1 or 2 handshake. None frees its packet identifier."""
         if sent is None:
             del self._sent[packet_id]
         else:
@@ -227,7 +225,7 @@ class Exchanges:
                 self._blocked.setdefault(0, [])
 
     def flush(self) -> None:
-        """Report the finished notifications to the connection point, then request storage of changed identifiers."""
+        """Report completed deliveries to the connection point, then ask it to store changed packet identifiers."""
         if self._done and not self.is_held:
             self._settle()
         if self._unstored:

@@ -27,7 +27,7 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     string_bytes: int = 65_536
     partial_packet_ms: int = 30_000
     where: str = "where"
-    """The first topic level that introduces a content filter; "" disables this syntax."""
+    """The keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`; "" disables it."""
     expiry_s_max: int = 30 * 86_400
     """Maximum session expiry interval."""
     keep_alive_s: int = 0

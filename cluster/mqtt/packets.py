@@ -215,7 +215,7 @@ class BrokenStream(msgspec.Struct, frozen=True):
     reason: Reason
     text: str
     silent: bool = False
-    """Close without a reply, because the stream did not start with CONNECT."""
+    """Whether to close the connection without a reply, because the client's first packet was not CONNECT."""
 
 
 Packet = (

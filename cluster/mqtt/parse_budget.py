@@ -13,13 +13,13 @@ from cluster.wire.frames import EndTurn
 
 CHUNK_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
-"""The overhead, in characters, that each topic filter adds to a chunk. A full chunk takes 3 to 6 ms to parse."""
+"""The fixed parsing cost of each topic filter, counted as extra characters. A full chunk takes 3 to 6 ms to parse."""
 USUAL_CHARACTERS = 100
-"""A longer topic filter is charged to the filter budget at one microsecond per character, even if it is refused."""
+"""Topic filters longer than this cost the client 1 µs of its parsing time quota per character, even if refused."""
 
 
 def chunk_size(lengths: Iterable[int]) -> int:
-    """Return how many topic filters fit in one chunk, given the lengths of those that wait."""
+    """Return how many of the waiting topic filters, given their lengths, may be parsed before yielding to others."""
     count = characters = 0
     for length in lengths:
         count += 1
@@ -30,7 +30,7 @@ def chunk_size(lengths: Iterable[int]) -> int:
 
 
 class ParseBudget:
-    """Counts the topic filter text that a connection has parsed in its current turn."""
+    """Counts the topic filter text that a connection has parsed since it last yielded to other clients."""
 
     __slots__ = ("_characters", "_cost_us", "_link", "_request")
 
@@ -41,11 +41,11 @@ class ParseBudget:
 
     @property
     def must_wait(self) -> bool:
-        """Whether the connection has to wait for the answer to EndTurn before it parses more topic filters."""
+        """Whether the connection has yielded to other clients, and must wait before it parses more topic filters."""
         return self._request is not None
 
     def count(self, lengths: Iterable[int], *, is_free: bool = False) -> None:
-        """Count parsed topic filters, and end the turn if the chunk is full. `is_free` spares the filter budget."""
+        """Count parsed topic filters, and yield to other clients after a full chunk. `is_free`: charge no quota."""
         for length in lengths:
             self._characters += TEXT_CHARACTERS + length
             if length > USUAL_CHARACTERS and not is_free:
@@ -56,6 +56,6 @@ class ParseBudget:
             self._characters = self._cost_us = 0
 
     def done(self, request: int) -> None:
-        """Allow the next chunk if `request` is the pending EndTurn."""
+        """Let parsing continue if `request` is the one with which the connection yielded to other clients."""
         if request == self._request:
             self._request = None

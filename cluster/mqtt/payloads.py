@@ -59,7 +59,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TopicMeaning(msgspec.Struct, frozen=True):
-    """The result of applying a rule to a topic: the captured levels, the JSON root, and the name for a scalar."""
+    """How to read one topic's messages: the attributes captured from its levels, the JSON root, and a scalar's name."""
 
     attributes: dict[str, str]
     root: tuple[str, ...] = ()
@@ -105,7 +105,7 @@ class _CompiledRule:
             raise ConfigError(f"{where}: value names {sorted(unknown) or 'nothing'}, which is no level of the topic")
 
     def meaning(self, topic: str) -> TopicMeaning | None:
-        """Apply the rule to a topic. Return None if the topic does not match."""
+        """Return how this payload rule reads the topic's messages, or None if the topic does not match."""
         found = self._pattern.fullmatch(topic)
         if found is None:
             return None
@@ -131,7 +131,7 @@ class PayloadReader:
         self.attributes_max = attributes
         self.string_bytes = string_bytes
         self.left_out = 0
-        """Counts values that were skipped as too many, too long, out of range or wrongly named."""
+        """How many payload values did not become attributes: too many, too long, out of range or wrongly named."""
         self._rules = [_CompiledRule(rule, number) for number, rule in enumerate(rules, 1)]
         # A cache by topic, which is cleared when it reaches _KNOWN_TOPICS entries.
         self._known: dict[str, TopicMeaning] = {}
@@ -187,7 +187,7 @@ class PayloadReader:
         return found
 
     def meaning(self, topic: str) -> TopicMeaning:
-        """Apply the first matching rule to a topic."""
+        """Return how to read this topic's payloads, according to the first configured payload rule that matches."""
         return (self._known.get(topic) or self._meaning(topic)) if self._rules else _WITHOUT_RULE
 
     def _meaning(self, topic: str) -> TopicMeaning:

@@ -24,12 +24,12 @@ from cluster.wire.content import CONTENT, CONTINUED, PLAIN_HEADS
 from cluster.wire.results import SHARED_ATTRIBUTE
 
 PLAIN_BYTES: Final = (1 << 14) - 1
-"""Maximum size of a plain packet, so that its remaining length fits in two bytes."""
+"""Maximum packet size for the fast encoder, so that the Remaining Length field fits in two bytes."""
 
 _NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
 _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
-"""Decodes only these four attributes. A plain publication has just the first two of them."""
+"""Decodes only the four attributes in `_NAMES`. The fast path requires content and topic, and neither other one."""
 
 _FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
     (wants_qos, keeps_retain): {
@@ -48,11 +48,11 @@ _long_head = struct.Struct(">BBBH").pack
 
 
 class _PacketForm(msgspec.Struct, frozen=True, gc=False):
-    """The parts that are the same in all plain packets of one subscription."""
+    """The parts that are the same in all PUBLISH packets that the fast encoder builds for one subscription."""
 
     number: int
     options: tuple[bool, bool] | None = None
-    """A key of _FIRST_BYTES; None if the subscription cannot use plain packets."""
+    """(QoS above 0, Retain As Published), or None if the subscription cannot use the fast encoder."""
     topic_filter: str = ""
     prefix: str = ""
     """Every topic with this prefix matches the topic filter."""
@@ -63,7 +63,7 @@ class _PacketForm(msgspec.Struct, frozen=True, gc=False):
 def plain_packets(
     payload: bytes, numbers: tuple[int, ...], subscribing: Subscribing, link: MqttLink
 ) -> Sequence[bytes]:
-    """Return the encoded PUBLISH for each notification, or empty bytes if the notification is not plain.
+    """Return the encoded PUBLISH for each notification, or empty bytes where the fast encoder does not apply.
 
     Args:
         payload: The concatenated publications.

@@ -16,16 +16,16 @@ from cluster.mqtt.reader import KnownTopics
 from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
 
 PLAIN_PACKET_BYTES = 2048
-"""Maximum size of a plain PUBLISH."""
+"""Maximum size of a PUBLISH that the fast decoder handles."""
 
 _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}
-"""The prefix of the encoded content, the QoS and the retain flag, by the first byte of a plain PUBLISH."""
+"""For each first byte of a PUBLISH that the fast decoder accepts: (prefix of the stored payload, QoS, retain flag)."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class PlainReader:
-    """Decodes a plain PUBLISH and encodes its publication in one step."""
+    """The fast path for a typical PUBLISH, which decodes it and encodes the broker's publication in one step."""
 
     __slots__ = ("_packet_bytes", "_payloads", "_publication_bytes", "_topics")
 
@@ -37,7 +37,7 @@ class PlainReader:
         self._packet_bytes = longest if settings.attributes > 1 else 0
 
     def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
-        """Return the packet and its encoded publication, or None if `data` is not exactly one plain PUBLISH."""
+        """Return the packet and its encoded publication, or None unless `data` is exactly one simple PUBLISH."""
         try:
             head, qos, retain = _HEADS[data[0]]
             size, at = data[1], 2

@@ -49,7 +49,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _pack_length = struct.Struct("<I").pack
 
 DIGEST_PREFIX = "topic:"
-"""Prefix of the replacing key for a topic that is too long to be a key itself."""
+"""Prefix of the hashed key under which a message is retained when its topic is too long to be the key."""
 
 _NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
@@ -59,7 +59,7 @@ _REFUSED = Reason.NOT_AUTHORIZED, ""
 
 
 def retained_key(topic: str) -> str:
-    """Return the replacing key for a retained message: its topic, or a digest if the topic is too long."""
+    """Return the key under which a retained message replaces the previous one: its topic, or a hash of a long topic."""
     encoded = topic.encode()
     return topic if len(encoded) <= KEY_BYTES else f"{DIGEST_PREFIX}{sha256(encoded).hexdigest()}"
 
@@ -68,17 +68,17 @@ class _Unanswered(msgspec.Struct, gc=False):
     """A QoS 1 or 2 message whose PUBACK or PUBREC has not been sent yet."""
 
     sequence: int
-    """0 if the message was not published, so its reply waits only for the earlier replies."""
+    """The publication's sequence number. It is 0 if nothing was published; the reply then only waits its turn."""
     packet_id: int
     qos: int
     clearing: int = 0
-    """The Unpublish request that must also complete before the reply; 0 for none."""
+    """The number of a request to delete a retained message, which must complete before the reply; 0 for none."""
     refused: bool = False
-    """The message has a reserved topic."""
+    """Whether the message is refused because its topic is reserved for the broker."""
 
 
 class MqttPublishing:
-    """The incoming PUBLISH packets of one client."""
+    """Converts one client's incoming PUBLISH packets to publications, and acknowledges them."""
 
     def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
         self._link = link
@@ -99,7 +99,7 @@ class MqttPublishing:
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
-        """The request and packet identifier of a QoS 2 retransmission being republished. Later packets wait for it."""
+        """(request, packet identifier) of a retransmitted QoS 2 message being republished. Later packets wait."""
         self.in_flight = 0
         """The number of unfinished QoS 1 and 2 exchanges, which the Receive Maximum limits."""
         self._packed: tuple[PublishPacket, bytes] | None = None
@@ -107,7 +107,7 @@ class MqttPublishing:
         self._will: tuple[PublishPacket, bytes] | None = None
 
     def allow(self, upto: int, window: int, window_bytes: int) -> None:
-        """Apply the credit that the connection point has granted."""
+        """Apply the flow control window for publishing that the connection point has granted."""
         self._window_upto = max(self._window_upto, upto + window)
         self._window_bytes = window_bytes
 
@@ -205,7 +205,7 @@ class MqttPublishing:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
     def merge(self, frames: list[ClientFrame]) -> Iterator[ClientFrame]:
-        """Yield the frames, with adjacent single publications of the same kind merged up to the frame limits.
+        """Yield the frames for the broker, merging adjacent publications with the same options into batches.
 
         Packet identifiers that are to be stored go ahead of the pending batch, so a burst of QoS 2 messages waits for
         one disk write rather than one each.
@@ -235,7 +235,7 @@ class MqttPublishing:
     # Acknowledgements ---------------------------------------------------------------------------------------------
 
     def acknowledged(self, frame: Acknowledged) -> None:
-        """Apply an Acknowledged frame, and send the replies that it completes."""
+        """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
         self.allow(frame.upto, frame.window, frame.window_bytes)
         if (count := frame.upto - self._acknowledged) > 0:
             self._acknowledged = frame.upto
@@ -253,7 +253,7 @@ class MqttPublishing:
             self._outcomes = {sequence: outcome for sequence, outcome in self._outcomes.items() if sequence in listed}
 
     def done(self, request: int, refusal: str = "") -> None:
-        """Handle the reply to a request, unless another part made it. `refusal` is the error text, or ""."""
+        """Handle the broker's reply to a request, if publishing made it. `refusal` is the error text, or ""."""
         if self._repeating is not None and request == self._repeating[0]:
             self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
             self._repeating = None
@@ -362,7 +362,7 @@ def _content(packet: PublishPacket) -> Content:
 
 
 def _validity(packet: PublishPacket) -> tuple[int, str]:
-    """Return how long a message is retained, in milliseconds, and its replacing key."""
+    """Return how long a message is retained, in milliseconds, and the key under which it replaces the previous one."""
     if not packet.retain:
         return 0, ""
     key = retained_key(packet.topic)

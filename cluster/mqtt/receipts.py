@@ -47,8 +47,8 @@ class Receipts:
         return earlier if earlier is not None and earlier.checksum == _checksum(packet) else None
 
     def add(self, packet: PublishPacket, sequence: int) -> None:
-        """Store a new message's identifier. The connection point holds back further Publish frames until it is on
-        disk.
+        """Store the packet identifier of a new QoS 2 message. The connection point delays further publications until it
+        is on disk.
         """
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
@@ -61,7 +61,7 @@ class Receipts:
             self._retained.add(packet.packet_id)
 
     def acknowledged(self, packet_id: int) -> None:
-        """Store the acknowledgement of a message, if the message is retained."""
+        """Persist that a retained QoS 2 message was acknowledged, so that a retransmission is not published again."""
         if packet_id in self._retained:
             self._retained.remove(packet_id)
             received = msgspec.structs.replace(self._received[packet_id], is_acknowledged=True)

@@ -1,4 +1,4 @@
-"""Formats the result of a subscription's rule (`cluster/folding/`) as an MQTT message.
+"""Formats a result of a subscription's stateful rule, such as an alarm, as an MQTT message.
 
 A reading that passes through a rule keeps its payload, so a rule can thin out a stream without the subscriber noticing.
 Any other result becomes JSON, as printed by `kittiwake sub`, because MQTT 3.1.1 has no properties for its metadata.
@@ -19,7 +19,7 @@ _FACTS = frozenset(("$what", "$per", "$at", "$since", "$rank", "$late", "$initia
 
 
 def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -> Content:
-    """Return a result's payload and properties. `reading` is the content of the publication that caused it."""
+    """Return the MQTT payload and properties of a rule's result. `reading` is the message that caused it."""
     result: dict[str, Any] = {"what": facts.what}
     if facts.key:
         result["per"] = facts.key[0] if len(facts.key) == 1 else facts.key
@@ -36,7 +36,7 @@ def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -
 
 
 def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
-    """Return a result's topic: that of its reading, or else the topic filter with `facts.what` for each wildcard.
+    """Return the topic for a rule's result: its reading's, or the topic filter with the event kind for each wildcard.
 
     `topic` is the reading's topic, or "" if there is no reading. A reading that passes through a rule always keeps its
     topic, and is not delivered if that does not match the topic filter.

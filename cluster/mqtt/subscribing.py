@@ -40,7 +40,7 @@ from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"
-"""The overflow policy for MQTT subscribers. A sleeping phone must not block the sensors."""
+"""The queue overflow policy for MQTT subscribers. It drops messages, so that a slow one cannot block publishers."""
 
 _REASONS = {
     FilterError.code: Reason.TOPIC_FILTER_INVALID,
@@ -50,11 +50,11 @@ _REASONS = {
 _NOT_PERMITTED = "never true: this user receives"
 """Prefix of the refusal text when the user's permission excludes a filter. This case has no error code of its own."""
 _AT_LIMIT = "subscriptions are open"
-"""Suffix of the refusal text at the subscription limit, which shares its error code with the limit on shared rules."""
+"""The end of the refusal text at the subscription limit. Only the text identifies it, as the error code is shared."""
 
 
 _CARRIED = " or not true and mqtt == "
-"""Separates a filter from the embedded subscription text and options, which follow as a base64 string."""
+"""In a persistent session's stored filter, precedes the original MQTT subscription and its options, in base64."""
 
 
 UNANSWERED = 100
@@ -77,11 +77,11 @@ class MqttSubscription(msgspec.Struct, eq=False):
     is_open: bool | None = None
     """None until the connection point replies; False if it was refused."""
     metrics: Mapping[str, int | str] | None = None
-    """The `$SYS` values last sent for it."""
+    """The `$SYS` metric values last sent to this subscription."""
     metrics_turn: int = 0
     """Orders subscriptions by when their `$SYS` values were last sent."""
     plain_form: Any = None
-    """A cache for `plain_delivery.py`."""
+    """The cached packet parts that the fast encoder (`plain_delivery.py`) uses for this subscription."""
 
     def copy_name(self, separate: bool) -> str:
         """Return a key that is equal for all subscriptions that can share one PUBLISH.
@@ -93,7 +93,7 @@ class MqttSubscription(msgspec.Struct, eq=False):
 
 
 class _Carried(msgspec.Struct, array_like=True):
-    """The subscription data embedded in a persistent session's filter. `where` holds the `$where` user properties."""
+    """The original MQTT subscription, embedded in a stored filter so that a persistent session can restore it."""
 
     options: TopicRequest
     identifier: int
@@ -126,18 +126,18 @@ class Subscribing:
         self.by_number: dict[int, MqttSubscription] = {}
         """Every subscription that a notification may refer to, including those being closed."""
         self.by_text: dict[str, MqttSubscription] = {}
-        """The current subscriptions."""
+        """The current subscriptions, by the topic filter text that the client sent."""
         self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
         """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
         self._seconds: dict[str, int] = {}
-        """By text, the number of the second subscription that fetches the retained messages again."""
+        """By topic filter text, the temporary subscription that fetches retained messages after a resubscribe."""
         self._closing: dict[int, int] = {}
         self._unfinished: _Answer | None = None
-        """The reply to a partly parsed SUBSCRIBE. The unparsed rest counts as one missing reply."""
+        """The pending SUBACK of a SUBSCRIBE whose topic filters are only partly parsed."""
 
     @property
     def is_full(self) -> bool:
-        """Whether the next packet must wait for pending requests or for the client's next turn."""
+        """Whether the next packet must wait, because too many requests are pending or other clients go first."""
         return len(self._asked) + len(self._closing) > UNANSWERED or self._budget.must_wait
 
     def below_system_topics(self) -> list[MqttSubscription]:
@@ -222,7 +222,7 @@ class Subscribing:
             self._request(answer, MqttSubscription(number, asked, options, identifier), carried, retained=True)
 
     def _new_number(self, *, is_second: bool) -> int:
-        """Allocate a subscription number. Second subscriptions get odd numbers, since they are counted separately.
+        """Allocate a subscription number. It is odd for a temporary subscription that only fetches retained messages.
 
         The numbers wrap around, because a persistent session may see millions of SUBSCRIBE packets.
         """
@@ -249,13 +249,13 @@ class Subscribing:
         self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial))
 
     def given(self, number: int) -> None:
-        """Close a second subscription once it has received all retained messages."""
+        """Close a temporary subscription that only fetches retained messages, once it has received them all."""
         held = self.by_number.get(number)
         if held is not None and self._seconds.get(held.asked.text) == number:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Close subscriptions. Raises ViolationError for a malformed topic filter in the packet's first chunk."""
+        """Close subscriptions. Raises ViolationError for a malformed topic filter; only the first ones are checked."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():

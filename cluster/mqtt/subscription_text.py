@@ -30,7 +30,7 @@ from cluster.mqtt.reasons import malformed
 from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
 
 WHERE = "where"
-"""The default first topic level that introduces a content filter."""
+"""The default keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`."""
 
 SHARED = "$share/"
 WHERE_PROPERTY = "$where"
@@ -52,9 +52,9 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     group: str = ""
     """The group of a shared subscription, or ""."""
     echo: str = ""
-    """The `where/FILTER/` prefix added to delivered topics, or ""."""
+    """The subscription's `where/FILTER/` prefix, which is repeated in the topics of delivered messages, or ""."""
     rule: str = ""
-    """The text after `then`, or ""."""
+    """The subscription's stateful rule (the text after `then`), or ""."""
 
     @property
     def ended_by(self) -> tuple[str, ...]:

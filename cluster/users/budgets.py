@@ -12,13 +12,13 @@ BURST_MS: Final = 1000
 REFUSED_COUNTS: Final = 100
 """A refused publication costs this many tokens, capped at one second's worth."""
 RATE: Final = 10_000
-"""The token rate per second that limits refused publications for users without a rate limit."""
+"""For users without a rate limit, the tokens per second in the bucket that throttles their refused publications."""
 
 FAILURES: Final = 10
 FAILURES_MS: Final = 60_000
-"""Each (user, address) pair may fail FAILURES logins per this period."""
+"""The period in which each (user, address) pair is allowed FAILURES failed logins."""
 FAILING_MAX: Final = 100_000
-"""Maximum (user, address) pairs tracked, at about 300 bytes each. The oldest are evicted first."""
+"""Maximum (user, address) pairs whose failed logins are tracked, at about 300 bytes each. The oldest go first."""
 
 
 class Bucket:
@@ -52,10 +52,10 @@ class Bucket:
 
 
 class PublishingBudget:
-    """One user's publish rate limits, which the user's `clients` connected clients share."""
+    """One user's publish rate limits, shared by all of that user's connected clients."""
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
-        """Create the buckets for a role's limits. Refused publications are rate-limited even without any."""
+        """Create the token buckets for a role's limits. Refused publications are throttled even if it sets none."""
         self.clients = 0
         self.rates = limits.rates
         self._counts = limits.publications_per_s is not None
@@ -71,7 +71,7 @@ class PublishingBudget:
             self._bytes.take(size, now_ms)
 
     def refuse(self, count: int, now_ms: int) -> None:
-        """Charge refused publications, which cost the cluster more than accepted ones."""
+        """Charge refused publications to the rate limit, at a higher price because they cost the cluster more."""
         self._publications.take(count * self._refused_counts, now_ms)
 
     def available(self, now_ms: int) -> tuple[int | None, int | None]:
@@ -107,7 +107,7 @@ class FailedLogins:
 
     def __init__(self) -> None:
         self._buckets: OrderedDict[tuple[str, str], Bucket] = OrderedDict()
-        """Ordered by last failure, oldest first."""
+        """The token bucket for each (user, address), ordered by last failed login, oldest first."""
 
     def may_try(self, user: str, address: str, now_ms: int) -> bool:
         bucket = self._buckets.get((user, address))

@@ -212,7 +212,7 @@ def _with_file(
     lines: Lines,
     named: NamedFiles,
 ) -> Section:
-    """Return the section with a file path replaced by that file's contents. Raises ConfigError.
+    """Return a section of the users file with a path replaced by that file's contents. Raises ConfigError.
 
     Args:
         place: The (section, key) of the path.
@@ -262,7 +262,7 @@ def _role(value: Any, lines: Lines, path: Places) -> Role:
 
 
 def _set(value: Any, lines: Lines, path: Places) -> Value:
-    """Validate one attribute value in a role's `set`. Raises ConfigError."""
+    """Validate one attribute value that a role writes into its users' publications (`set`). Raises ConfigError."""
     try:
         if len(attribute_name(path[-1]).encode()) > DEFAULT_LIMITS.name_bytes:
             raise FilterError(f"an attribute's name has {DEFAULT_LIMITS.name_bytes} bytes at most")

@@ -55,7 +55,7 @@ class LoginRequest:
     password: str = field(repr=False)
     """A generated secret, a password or a token."""
     client_id: str
-    """An id that starts with "/" is prefixed with the user name."""
+    """The requested client id. One that starts with "/" is prefixed with the user name."""
     address: str = ""
     certificate_name: str = ""
     """The name in the client's verified TLS certificate."""
@@ -69,7 +69,7 @@ class LoggedIn(NamedTuple):
     ends_ms: int | None = None
     """When the login expires, in Unix milliseconds, or None for never."""
     guest: GuestLogin | None = None
-    """The role granted by a token or the directory. None for a login by secret or certificate."""
+    """The role granted by a token or the external user directory. None for a login by secret or certificate."""
 
 
 class LoginRefused(NamedTuple):
@@ -104,12 +104,12 @@ Check = PasswordCheck | DirectoryCheck
 
 
 class Gate:
-    """Authenticates logins and resolves permissions according to the latest Users message."""
+    """Authenticates logins and resolves permissions, using the latest copy of the users file."""
 
     def __init__(self, key: bytes = b"") -> None:
-        """Create an open gate. `key` is a secret random HMAC key for caching passwords."""
+        """Start without access control until users are installed. `key` is a random HMAC key for caching passwords."""
         self.version = 0
-        """The version of the latest Users message, or 0 before the first."""
+        """The version of the installed copy of the users file, or 0 before the first."""
         self.is_open = True
         """Whether the cluster has no users, and therefore no access control."""
         self._key = key
@@ -223,7 +223,7 @@ class Gate:
         return PasswordCheck(request, slow)
 
     def checked(self, check: Check, found: Any, now_ms: int) -> LoggedIn | LoginRefused:
-        """Complete a login, given the result `found` of its slow check."""
+        """Complete a login, given the result `found` of its password hash check or user directory request."""
         request = check.request
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)

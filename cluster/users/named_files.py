@@ -20,7 +20,7 @@ class NamedFiles:
     """The inputs and results of loading the files that the users file refers to."""
 
     last_good: dict[str, str] = field(default_factory=dict)
-    """The last good contents, keyed by issuer or directory URL so that they are never mixed up. Loading updates it."""
+    """Each file's last usable contents, by token issuer or directory URL. Loading the files updates it."""
     is_strict: bool = True
     """Whether a damaged file without a fallback is an error. Otherwise it only disables its login method."""
     paths: list[str] = field(default_factory=list)

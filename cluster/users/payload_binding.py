@@ -1,4 +1,4 @@
-"""Find and overwrite attribute values in an MQTT JSON payload, so that it agrees with the publisher's role.
+"""Find and overwrite attribute values in an MQTT JSON payload, to enforce the values that the publisher's role fixes.
 
 Subscribers read the payload, but permissions see only the attributes extracted from it. The two can differ if a name
 occurs twice, in a list, outside a payload rule's `root`, or beyond the publication limits, or if the subscriber's JSON
@@ -82,7 +82,7 @@ def _values_of(pairs: tuple[tuple[str, Any], ...], name: str) -> Iterator[Any]:
 def with_values(
     payload: bytes, roots: Collection[Root], values: Mapping[str, Any], *, is_contradicted: bool
 ) -> bytes | None:
-    """Write these values into a JSON object, at the top level and at each root. Return None for other payloads.
+    """Write values into a JSON object, at the top level and at each path in `roots`. Return None for other payloads.
 
     All other values keep their bytes and their order.
 
@@ -111,7 +111,7 @@ def _members(text: bytes | msgspec.Raw) -> _Members | None:
 
 
 def _write(members: _Members, roots: Collection[Root], values: Mapping[str, Any], *, adds: bool) -> None:
-    """Overwrite the values in an object and on the path to each root. With `adds`, also add missing ones here."""
+    """Overwrite values in a JSON object and along each path in `roots`. With `adds`, also add missing ones."""
     for first, *rest in filter(None, roots):
         if first in members and (inner := _members(members[first])) is not None:
             _write(inner, (tuple(rest),), values, adds=not rest)

@@ -1,4 +1,4 @@
-"""One user's permission to publish, receive and define conditions.
+"""One user's permission to publish, to receive, and to define conditions (named rules that the cluster runs).
 
 The role's `receive` filter is combined with each subscription by an `and` of the two syntax trees, so no subscription
 text can widen it. `publishing_rights.py` enforces the publishing side.
@@ -121,8 +121,8 @@ class Permission:
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
     def result_grant(self) -> tuple[str, bytes] | None:
-        """Return the user's condition scope and the encoded filter of other granted results. None grants all
-        results.
+        """Return which results of named rules (conditions) the user may receive, or None for all: the id of the user's
+        receive filter (scope), and an encoded filter for other results.
         """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
@@ -135,7 +135,7 @@ class Permission:
             raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)
 
     def published(self, payload: bytes, payloads: PayloadReader = _WITHOUT_RULES, *, is_mqtt: bool = False) -> bytes:
-        """Authorise an encoded publication, and return it with the role's `set` attributes applied.
+        """Authorise an encoded publication, and return it with the attributes that the role enforces (`set`).
 
         Other values keep their exact bytes. Some malformed publications pass, and the matchers reject them later.
 
@@ -149,7 +149,7 @@ class Permission:
         return payload if self.unrestricted_publish else self._rights.published(payload, payloads, is_mqtt=is_mqtt)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
-        """Rewrite a client's replacing key so that it cannot overwrite another user's retained topic.
+        """Rewrite the key of a retained publication so that it cannot replace another user's retained message.
 
         If the role sets the topic, that topic is the key of all the user's retained MQTT messages. If the role sets or
         restricts the topic, an SDK key that is not one of the user's topics becomes `#USER/KEY`.
@@ -173,7 +173,7 @@ class Permission:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return a warning for each role that grants a condition's results without the restriction it puts on readings."""
+    """Return a warning for each role that restricts readings, yet grants all results of a named rule (condition)."""
     warnings = []
     for name, role in roles.items():
         # Skip condition names that contain the placeholder, because those conditions are each user's own.

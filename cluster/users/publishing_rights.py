@@ -1,4 +1,4 @@
-"""Enforce a role's `set` and `publish` on every part of a publication that a subscriber can see.
+"""Enforce a role's fixed attributes (`set`) and `publish` filter on every part of a publication that subscribers see.
 
     attributes        `set` overwrites the client's values, then the filter is evaluated. The map is re-encoded, so
                       that a duplicate key cannot preserve an overwritten value.
@@ -35,7 +35,7 @@ from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 READINGS_MAX: Final = 256
-"""Maximum combinations of a payload's conflicting values for which the filter is evaluated."""
+"""If a message has several values for the same attributes, the most combinations checked against the role's filter."""
 
 _TOPIC: Final = "topic"
 
@@ -92,7 +92,7 @@ class PublishingRights:
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
     def _bind(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, str]:
-        """Apply the role to an MQTT message. Update `values` in place, and return the encoded content attributes."""
+        """Apply the role to an MQTT message. Update its attributes (`values`), and return the re-encoded payload."""
         meaning = payloads.meaning(str(values.get(_TOPIC, "")))
         roots = {meaning.root, payloads.meaning(self._topic).root if self._topic else meaning.root}
         names = [*self._written, *self._tested]
@@ -129,7 +129,7 @@ class PublishingRights:
         return msgspec.structs.replace(content, payload=payload, user_property=properties)
 
     def _check_readings(self, values: dict[str, Any], stated: dict[str, list[Any]], content: Content) -> None:
-        """Refuse the message unless the filter matches every combination of its conflicting values."""
+        """If a message has several values for an attribute, refuse it unless the role allows every combination."""
         choices: dict[str, list[Any]] = {}
         for name in self._tested:
             own = [values[name]] if name in values else []
@@ -156,7 +156,7 @@ class PublishingRights:
                     raise NotPermittedError(f"permission: the topic has another {name} than the publication")
 
     def key(self, key: str, *, is_mqtt: bool) -> str:
-        """Rewrite a client's replacing key; see `Permission.replacing_key`."""
+        """Rewrite a retained publication's key so it cannot replace others'; see `Permission.replacing_key`."""
         if self._topic is not None:
             own = retained_key(self._topic)
             if is_mqtt or key == own:

@@ -1,4 +1,4 @@
-"""Decide which condition results a role's `receive` filter grants.
+"""Decide which results of conditions (named rules that the cluster runs) a role's `receive` filter lets a user see.
 
 A result derives from many readings, so matching the filter is not enough: a city-wide mean may carry the district of
 its last reading. A conjunction of the filter grants a matching result in two cases:
@@ -47,7 +47,7 @@ from cluster.wire.results import (
 )
 
 NOTICES: Final = all_of((member_of("what", STATE_NOTICES), kind_test(SCOPE_ATTRIBUTE, "string")))
-"""Matches `restarted` and `ended` notices, which lack the attributes that a role's filter tests."""
+"""A filter for the notices that a condition has restarted or ended, which lack the attributes that roles test."""
 NAMED_MAX: Final = 3
 """Maximum number of conditions explained in one warning."""
 
@@ -56,7 +56,7 @@ _IS_NOTICE: Final = OneOf("what", STATE_NOTICES)
 
 
 class ResultGrants:
-    """The condition results that one `receive` filter grants, given as its normal form and its text."""
+    """Determines which results of named rules (conditions) a user with a given `receive` filter may see."""
 
     __slots__ = ("_by_key", "_by_name", "_receives", "form")
 
@@ -82,7 +82,7 @@ class ResultGrants:
         )
 
     def warning(self, form: NormalForm, definitions: Mapping[str, Definition]) -> str:
-        """Explain why a subscription will not receive condition results that it asks for, or return "".
+        """Explain why a subscription will not get the results of named rules (conditions) it asks for, or return "".
 
         The warning names only conditions that the subscription's normal form `form` names itself.
         """
@@ -114,18 +114,18 @@ class ResultGrants:
 
 
 def with_condition(name: str, restriction: str = "RESTRICTION") -> str:
-    """Return a `receive` filter that grants a condition within the role's restriction. `name` is a quoted literal."""
+    """Return an example `receive` filter that adds one condition's results to a role. `name` is a quoted literal."""
     return f"({restriction}) and (missing condition or condition == {name})"
 
 
 def asked_names(form: NormalForm) -> list[str]:
-    """Return the condition names that a normal form tests with `==` or `in`."""
+    """Return the names of the conditions whose results a normalised filter asks for with `==` or `in`."""
     atoms = (atom for atoms in form for atom in _on_name(atoms) if isinstance(atom, OneOf) and not atom.negated)
     return list(dict.fromkeys(value for atom in atoms for value in atom.values if isinstance(value, str)))
 
 
 def unrestricted_grants(receive: NormalForm) -> list[str]:
-    """Return the condition names and name prefixes that a role grants without the restriction it puts on readings.
+    """Return the names and prefixes of conditions whose results a role receives in full, despite restricted readings.
 
     A test of `condition_scope` in the same conjunction marks the grant as intentional.
     """

@@ -20,7 +20,7 @@ USER: Final = "{user}"
 ALL: Final = "all"
 NONE: Final = "none"
 CONJUNCTIONS: Final = 16
-"""Maximum conjunctions in a role's filter, which multiply those of each subscription."""
+"""Maximum conjunctions (OR branches) in a role's filter. Combining it with a subscription multiplies their counts."""
 _LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, conjunctions=CONJUNCTIONS)
 
 T = TypeVar("T")

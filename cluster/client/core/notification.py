@@ -147,7 +147,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def at(self) -> float:
-        """When the rule's event occurred, in Unix seconds. It can be later than `time`."""
+        """When the event that a rule reports occurred, in Unix seconds. It can be later than the publication."""
         return self.time if self._rule_facts is None else self._rule_facts.at_us / 1e6
 
     @property

@@ -81,7 +81,7 @@ _MOVE_OVER = {is_whole: encode_frame(MoveOver(is_whole)) for is_whole in (False,
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """The options of a durable session. 0 lets the broker choose, and `manual` is `manual_ack`."""
+    """A durable session's options. 0 lets the broker choose, and `manual` turns off automatic acknowledgement."""
 
     expires_s: int = 0
     max_deliver: int = 0
@@ -327,7 +327,7 @@ class ClientProtocol:
         return Ended(bye.code, reason, again, bye.address)
 
     def _greet(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
-        """Handle Welcome and the Held frames after it, which list an earlier program's subscriptions."""
+        """Handle the login reply (Welcome), and the Held frames that list an earlier program's subscriptions."""
         if self._greeted is None:
             if not isinstance(frame, Welcome):
                 raise CodecError(f"{type(frame).__name__} came in place of Welcome")

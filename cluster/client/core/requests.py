@@ -269,7 +269,7 @@ class Requests:
                 self._send(request)
 
     def resumed(self) -> None:
-        """Record that the same durable session was resumed, so resent requests must not restart their rules."""
+        """Record that the durable session survived a reconnect, so resent subscriptions keep their rules' state."""
         for request in self._pending.values():
             request.repeated = False
 
