@@ -39,7 +39,7 @@ Segment = tuple[bytes, bool]
 
 @dataclass(slots=True)
 class _Stream:
-    """Both directions of one stream. Segments are numbered from 0."""
+    """The send and receive state of one ordered byte stream to a peer. Its segments are numbered from 0."""
 
     slot: int
     is_bulk: bool
@@ -60,7 +60,7 @@ class _Stream:
 
 
 class PeerChannel:
-    """One connection point's end of the streams to all connection points, including itself."""
+    """One connection point's end of the reliable message streams to all connection points, including itself."""
 
     def __init__(self, incarnation: int, clock: Clock, membership: Membership, out: Output) -> None:
         self._incarnation = incarnation
@@ -68,13 +68,13 @@ class PeerChannel:
         self._membership = membership
         self._out = out
         self._incarnations: dict[int, int] = {}
-        """The latest known incarnation in each slot."""
+        """The latest known incarnation (process generation) of each connection point, by slot."""
         self._streams: dict[tuple[int, bool], _Stream] = {}
         self.on_restart: list[Callable[[int], None]] = []
         """Callbacks that take the slot of a connection point whose process has been replaced."""
 
     def send(self, slot: int, message: Relayed) -> None:
-        """Queue a message for the connection point in this slot."""
+        """Queue a message for the connection point with this slot number."""
         stream, data = self._stream(slot, isinstance(message, AboutSession)), _encode(message)
         for start in range(0, len(data), SEGMENT_BYTES):
             stream.unsent.append((data[start : start + SEGMENT_BYTES], start + SEGMENT_BYTES >= len(data)))
@@ -100,7 +100,7 @@ class PeerChannel:
             self._transmit(stream)
 
     def view_changed(self) -> None:
-        """Record the incarnations in the current and the next view."""
+        """Check the current and the next cluster view for connection points that have been restarted."""
         for view in filter(None, (self._membership.view, self._membership.next)):
             for member in view.members:
                 if member.layer == CONNECTION_POINT:
@@ -114,7 +114,7 @@ class PeerChannel:
             yield from self._deliver(stream)
 
     def tick(self) -> None:
-        """Retransmit overdue segments, and send the acknowledgements that no segment has carried."""
+        """Retransmit overdue segments, and send the acknowledgements that were not piggybacked on data."""
         for stream in self._streams.values():
             if stream.in_flight and self._clock.now_ms >= stream.retransmit_ms:
                 self._retransmit(stream)

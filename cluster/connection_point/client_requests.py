@@ -1,4 +1,4 @@
-"""Dispatches each client frame to the part that handles it, and charges the cost to the client's allowance."""
+"""Dispatches each client frame to its handler, and charges the cost to the client's processing time budget."""
 
 from __future__ import annotations
 
@@ -22,8 +22,6 @@ MOVE_US = 5
 
 
 class ClientRequests:
-    """Dispatches client frames by type."""
-
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._membership = parts.membership
@@ -32,7 +30,7 @@ class ClientRequests:
         self._intake = parts.publication_intake
 
     def must_wait(self, connection: Connection, frame: frames.ClientFrame) -> bool:
-        """Return whether a request must wait.
+        """Return whether a client's request must be deferred because it cannot be handled yet.
 
         Requests wait during a recovery, while too many of their kind are pending, and while the session is moving to
         another connection point, because its subscriptions must not change then.
@@ -166,7 +164,7 @@ class ClientRequests:
 
 
 def _extra_cost_us(session: Session, frame: frames.Publish) -> int:
-    """Return the cost of applying the user's role to a frame's publications, and of keeping them as valid."""
+    """Return the time in µs to apply the user's role to a frame's publications, and to retain them."""
     count = len(frame.lengths) // 4
     cost = KEEP_US * count if frame.valid_for_ms else 0
     if not session.permission.unrestricted_publish:

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 from cluster.messages import Store
 
 ASIDE = 1 << 62
-"""The first on-disk position for notifications that are set aside (`durable/shelf.py`). No queue reaches it."""
+"""The on-disk position from which paused subscriptions' notifications are numbered. No queue reaches it."""
 
 # The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
@@ -38,7 +38,7 @@ class SaveDeliveries(NamedTuple):
 
 
 class SaveMark(NamedTuple):
-    """Save a migrated session's watermark for one publisher (`durable/marks.py`)."""
+    """Save the last sequence number that a migrated session has received from one publisher."""
 
     session: int
     publisher: str
@@ -47,7 +47,7 @@ class SaveMark(NamedTuple):
 
 
 class ForgetMarks(NamedTuple):
-    """Delete all watermarks of a session."""
+    """Delete the per-publisher sequence numbers that a migrated session kept for deduplication."""
 
     session: int
 
@@ -81,7 +81,7 @@ class SaveFold(NamedTuple):
     session: int
     number: int
     removed: list[bytes]
-    """The keys whose records are deleted first."""
+    """The keys of the rule state records to delete, before `records` are written."""
     records: list[tuple[bytes, int, bytes]]
     """The (key, part, data) records to insert or replace."""
 
@@ -94,7 +94,7 @@ class RemoveFold(NamedTuple):
 
 
 class SaveListening(NamedTuple):
-    """Record the last time at which the connection point could receive readings, in microseconds since 1970."""
+    """Record when the connection point was last alive, in microseconds since 1970, so rules can measure an outage."""
 
     until_us: int
 
@@ -109,21 +109,21 @@ class Append(NamedTuple):
 
 
 class Discard(NamedTuple):
-    """Delete the session's segments that end at or before the position `upto`."""
+    """Delete the session's stored segments of notifications that end at or before the queue position `upto`."""
 
     session: int
     upto: int
 
 
 class DiscardAside(NamedTuple):
-    """Like Discard, but only for segments of notifications that are set aside (`durable/shelf.py`)."""
+    """Delete the stored notifications of a session's paused subscriptions, in the segments that end by `upto`."""
 
     session: int
     upto: int
 
 
 class Took(NamedTuple):
-    """Save a publisher's watermark: its notifications up to this sequence are in this batch or an earlier one."""
+    """Save a publisher's last sequence number whose notifications are on disk, for deduplication after a restart."""
 
     publisher: str
     instance: int
@@ -131,7 +131,7 @@ class Took(NamedTuple):
 
 
 class SaveValid(NamedTuple):
-    """Insert or replace a valid publication, identified by (publisher, instance, sequence).
+    """Insert or replace a retained publication, identified by (publisher, instance, sequence).
 
     `settled`, `key` and `version` have the same meaning as in the store of valid publications (`valid/valid.py`).
     """
@@ -142,7 +142,7 @@ class SaveValid(NamedTuple):
     time_us: int
     """When the publication was accepted, in microseconds since 1970."""
     until_us: int | None
-    """When it expires, in microseconds since 1970; None if it is valid until withdrawn."""
+    """When the retained publication expires, in microseconds since 1970; None if it stays until withdrawn."""
     settled: bool
     payload: bytes
     key: str = ""
@@ -150,7 +150,7 @@ class SaveValid(NamedTuple):
 
 
 class RemoveValid(NamedTuple):
-    """Delete a publication that is no longer valid or has moved to another connection point."""
+    """Delete a retained publication that has expired, was replaced or withdrawn, or has moved elsewhere."""
 
     publisher: str
     instance: int
@@ -158,7 +158,7 @@ class RemoveValid(NamedTuple):
 
 
 class SaveWithdrawal(NamedTuple):
-    """Record that a publication was withdrawn, so that a retransmission does not make it valid again."""
+    """Record that a retained publication was withdrawn, so that a retransmission does not restore it."""
 
     publisher: str
     instance: int
@@ -166,7 +166,7 @@ class SaveWithdrawal(NamedTuple):
 
 
 class RemoveWithdrawal(NamedTuple):
-    """Delete the record of a withdrawal. Only the most recent withdrawals are kept."""
+    """Delete the record that a retained publication was withdrawn. Only the most recent records are kept."""
 
     publisher: str
     instance: int
@@ -208,25 +208,25 @@ class SavedSession(NamedTuple):
     segments: list[tuple[int, int, bytes]]
     """(first position, last position, encoded notifications), in ascending order."""
     marks: list[tuple[str, int, int]] = []  # noqa: RUF012
-    """(publisher, instance, sequence) watermarks."""
+    """A migrated session's last received sequence per publisher, as (publisher, instance, sequence)."""
     folds: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
-    """The sorted SaveFold records of each subscription."""
+    """The sorted records of each subscription's rule state, by subscription number."""
 
 
 class Recovered(NamedTuple):
-    """The contents of a connection point's file, as passed to it in JournalRestored."""
+    """The state that a connection point reads back from its database file when it starts."""
 
     sessions: list[SavedSession]
     took: list[Took]
     valid: list[SaveValid]
     withdrawals: list[SaveWithdrawal]
-    """Ordered from oldest to newest."""
+    """The records of withdrawn retained publications, from oldest to newest."""
     listening_us: int = 0
-    """The time in the last SaveListening; 0 if there was none."""
+    """When the connection point last recorded that it was alive, in microseconds since 1970; 0 if never."""
 
 
 class Journalled(Protocol):
-    """An object whose changes the journal collects once per round."""
+    """An object whose changes the journal collects once per batch of disk writes."""
 
     def gather(self) -> tuple[list[Write], Any]:
         """Return the pending writes, and a receipt that is passed to `on_disk` once they are durable."""
@@ -263,7 +263,7 @@ class Journal:
 
     @property
     def pending(self) -> int:
-        """The number of batches that were passed to the shell and are not on disk yet."""
+        """The number of batches that were handed over for writing and are not on disk yet."""
         return len(self._batches)
 
     def write(self, write: Write) -> None:
@@ -275,7 +275,7 @@ class Journal:
         self._changed[one] = None
 
     def gone(self, one: Journalled) -> None:
-        """Cancel the pending `gather` of an object that was deleted."""
+        """Stop collecting the pending writes of an object that was deleted."""
         self._changed.pop(one, None)
 
     def has(self, number: int) -> bool:
@@ -297,7 +297,7 @@ class Journal:
             next(batch for known, batch in self._batches if known == number).actions.append(action)
 
     def take(self) -> Store | None:
-        """Close the current batch and return its Store instruction; None if it has neither writes nor callbacks."""
+        """Close the current batch and return the instruction to write it; None if it has no writes or callbacks."""
         if not (self._writes or self._changed or self._actions):
             return None
         batch = _Batch(actions=self._actions)

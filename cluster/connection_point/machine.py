@@ -192,7 +192,7 @@ class ConnectionPoint:
         connections.accept(endpoint.connection)
 
     def _read(self, reads: Iterable[ClientBytes]) -> None:
-        """Pass the reads of one polling round to their endpoints."""
+        """Pass the bytes read from the sockets in one poll to the clients' endpoints."""
         sockets, clock = self._sockets, self._clock
         for number, data, now_us in reads:
             endpoint = sockets.get(number)
@@ -224,7 +224,7 @@ class ConnectionPoint:
             self._out.append(Again())
 
     def _retire(self, epoch: int) -> None:
-        """Finish a view change. If this connection point is not in the new view, flush all its pending messages."""
+        """Finish a change of the cluster view. If it removes this connection point, flush all pending messages."""
         self.parts.barrier.former = None
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         if self._membership.view is not None and self._membership.slot not in self._membership.view.connection_points:

@@ -1,4 +1,4 @@
-"""Dispatches messages from other slices and the coordinator to the parts of a connection point."""
+"""Dispatches messages from other broker processes and the coordinator to the parts of a connection point."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ from cluster.wire.frames import Bye
 
 
 class PeerMessages:
-    """The dispatcher for messages from other slices and the coordinator.
+    """The dispatcher for messages from other broker processes (slices) and the coordinator.
 
     Args:
         retire: Called with the epoch when a view change has ended.

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from cluster.connection_point.rules.folded_subscription import FoldedSubscription
 
 TURN_US = 1000
-"""One client's work budget per round, in approximate CPU microseconds; see `turns.py`."""
+"""The processing time that one client gets per scheduling round, in approximate CPU microseconds."""
 
 
 @dataclass(slots=True)
@@ -47,9 +47,9 @@ class Connection:
     """When the incomplete frame started to arrive; None if there is none."""
     session: Session | None = None
     backlog: Sequence[frames.ClientFrame | bytes] = ()
-    """Frames that wait for the client's turn. An SDK frame stays encoded until then."""
+    """Received frames that wait until the client gets processing time. An SDK frame stays encoded until then."""
     allowance: int = TURN_US
-    """Microseconds of work left in this round. A negative value is paid off in the following rounds."""
+    """The client's processing time left in this scheduling round, in µs. A deficit carries over to later rounds."""
     address: str = ""
     certificate_name: str = ""
     is_authenticating: bool = False
@@ -60,7 +60,7 @@ class Connection:
     counted: str = ""
     """The user whose connection limit this connection counts against; "" for none."""
     is_renamed: bool = False
-    """The effective client id differs from the one in Hello."""
+    """Whether the effective client id differs from the one that the client sent in its Hello frame."""
     ends_ms: int | None = None
     """When the login expires; None for never."""
     is_mqtt: bool = False
@@ -70,7 +70,7 @@ class Connection:
     home: int | None = None
     """The slot of the connection point that stores the client's durable session, if it is another one."""
     asked: frames.Hello | None = None
-    """The client's Hello, while the coordinator is being asked where its durable session is stored."""
+    """The client's login frame, while the coordinator is being asked where its durable session is stored."""
     waits: bool = False
     """The next frame is blocked, for example by a recovery or by too many pending subscription changes."""
     full_ms: int | None = None
@@ -118,7 +118,7 @@ class PendingChange:
 
 @dataclass(slots=True)
 class ClientPublications:
-    """The publishing state of a client's current connection. Sequences are cumulative."""
+    """The publishing state of a client's current connection. Each sequence number covers all earlier ones too."""
 
     key: int = 0
     """Identifies the publisher to the other layers."""
@@ -147,18 +147,18 @@ class ClientPublications:
     budget: PublishingBudget | None = None
     """The rate limiter for the user, or for this client's rejected publications; None if there is no limit."""
     unacknowledged: list[tuple[Run, bytes, bytes, int]] = field(default_factory=list)
-    """The unacknowledged Publish frames; see `Taken` in `publishing/forwarder.py`."""
+    """The unacknowledged Publish frames, as (header, lengths, payload, original payload size)."""
     flight_bytes: int = 0
-    """Their total payload size, as the client sent them."""
+    """The total payload size of the unacknowledged publications, as the client sent them."""
     refused: RefusedPublications = field(default_factory=RefusedPublications)
     kept_any: bool = False
     """The client has published with `valid_for`, so its acknowledgements may have to wait for the disk."""
     not_kept: list[tuple[int, str]] = field(default_factory=list)
-    """(sequence, reason) of publications that could not be kept as valid, until their acknowledgement is sent."""
+    """(sequence, reason) of publications that could not be retained, until their acknowledgement is sent."""
     settled_in: int = 0
     """The journal batch that must be on disk before further acknowledgements."""
     claimed_in: int = 0
-    """The last claim on a replacing key that must complete before further acknowledgements."""
+    """The number of the last request to replace a retained publication by key. Acknowledgements wait for it."""
 
 
 class AskedSubscription(NamedTuple):
@@ -175,23 +175,23 @@ class ClientSubscriptions:
 
     held: HeldFilters = field(default_factory=HeldFilters)
     asked: dict[int, AskedSubscription] = field(default_factory=dict)
-    """The original requests; missing for durable sessions loaded from disk or from another connection point."""
+    """The subscriptions as the client requested them; missing for restored or migrated durable sessions."""
     closing: dict[int, int] = field(default_factory=dict)
     """The unsubscribe changes that the matchers have not confirmed."""
     permission: Permission | None = None
     outdated: set[int] = field(default_factory=set)
-    """The subscriptions whose normal form must be rebuilt with the current `permission`."""
+    """The subscriptions whose filter for the matchers must be rebuilt with the user's current `permission`."""
     live: np.ndarray[Any, Any] = field(default_factory=lambda: np.zeros(64, np.bool_))
     closed_any: bool = False
     closed_now: bool = False
-    """Whether a subscription was closed in this round, so that its queued notifications must be purged."""
+    """Whether a subscription was closed since the last flush, so that its queued notifications must be purged."""
     shared_any: bool = False
     serving: dict[int, Initial] = field(default_factory=dict)
-    """The subscriptions still receiving their initial valid publications. The outbox is paused until none remain."""
+    """The new subscriptions still receiving retained publications. Live notifications wait until none remain."""
     initials: dict[int, Initial] = field(default_factory=dict)
-    """The subscriptions in `serving`, plus those that may still receive a live duplicate of an initial publication."""
+    """The subscriptions that are receiving retained publications, or may get one of them again as a live match."""
     unanswered: int = 0
-    """The number of a durable session's changes that the matchers have not confirmed."""
+    """The number of a durable session's subscription changes that the matchers have not confirmed."""
 
     @property
     def in_force(self) -> bool:
@@ -207,7 +207,7 @@ class ClientTraffic:
     durable_sent: int = 0
     durable_dropped: int = 0
     sample: tuple[int, int, int] | None = None
-    """(Tick time, published, sent) at the last operator query."""
+    """(time in ms, publications received, notifications sent) at the last operator query, for computing rates."""
     rates: tuple[float, float] | None = None
     """Publications and notifications per second between the last two samples."""
 
@@ -232,18 +232,18 @@ class Session:
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
-    """Deliveries left unconfirmed until the queue has space for them, as (position, [(exit point, token)])."""
+    """Acknowledgements withheld from exit points while the queue is full: (position, [(exit point, token)])."""
     stalled_ms: int | None = None
-    """Since when `holds` has been non-empty without the client consuming anything."""
+    """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
     folds: dict[int, FoldedSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
-    """A durable session's Welcome arguments, held until the login is on disk and the matchers are up to date."""
+    """The arguments of a deferred Welcome frame, sent once the login is on disk and the matchers are up to date."""
     context: dict[str, Scalar] = field(default_factory=dict)
-    """The values of `$names`. Must be updated in place, because rules and `durable` share this dict."""
+    """The client's values for `$name` variables. Update it in place: rules and `durable` share this dict."""
     context_filters: ContextFilters | None = None
     moved: bool = False
     """Whether the client has resubscribed at another connection point, and only awaits in-flight notifications here."""
@@ -281,7 +281,7 @@ class Session:
 
     @property
     def is_condition(self) -> bool:
-        """Whether this session runs a defined condition."""
+        """Whether this is the internal session of a condition: a named rule that the cluster runs."""
         return self.client_id.startswith(PUBLISHER_PREFIX)
 
     @property
@@ -295,7 +295,7 @@ class Session:
         return self.queue.admits(self.queue.last)
 
     def context_filter(self, number: int) -> ContextFilter | None:
-        """Return a subscription's filter if it has `$names`."""
+        """Return a subscription's filter if it uses `$name` variables, otherwise None."""
         return None if self.context_filters is None else self.context_filters.by_number.get(number)
 
 

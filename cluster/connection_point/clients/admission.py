@@ -13,9 +13,9 @@ from cluster.messages import Instruction, RestAccepting
 FAILED = frozenset(
     {"malformed", "too_large", "over_credit", "version", "client_id", "timeout", "too_many", "login", "expired"}
 )
-"""The Bye codes that count as a failure for a connection that has not logged in."""
+"""The disconnect codes (of Bye frames) that count as a failed connection if the client has not logged in."""
 BROKEN = frozenset({"malformed", "too_large", "over_credit"})
-"""The Bye codes for protocol violations, which count as a failure even after the login."""
+"""The disconnect codes for protocol violations, which count as a failed connection even after the login."""
 CALM_MS = 1000
 
 

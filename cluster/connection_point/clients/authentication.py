@@ -28,10 +28,10 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 
 REFUSED_MS = 1000
-"""The delay from Hello to a refusal."""
+"""How long after a client's Hello frame a refused login is answered, which slows down password guessing."""
 CHECKS_MAX = {PasswordCheck: 10, DirectoryCheck: 32}
-"""Maximum number of pending checks of each kind. A password check takes a third of a second, so a longer queue could
-exceed `login_ms`.
+"""Maximum number of pending credential checks of each kind. A password check takes a third of a second, so a longer
+queue could exceed the login timeout, `login_ms`.
 """
 DIRECTORY_MS = 2000
 """Timeout for the directory service's response."""
@@ -45,11 +45,11 @@ class Attempt:
 
     hello: frames.Hello = field(repr=False)
     began_ms: int
-    """When the Hello arrived, on the Tick clock. `time_ms` is the same moment in milliseconds since 1970."""
+    """When the Hello frame arrived, on the clock that ticks advance. `time_ms` is the same moment in Unix time."""
     time_ms: int
     check: Check | None = None
     bye: Bye | None = None
-    """The refusal to send; None while the login is undecided."""
+    """The refusal to send; None while the credentials are still being checked."""
 
 
 class Authentication:
@@ -65,12 +65,12 @@ class Authentication:
         self._gate = gate
         self._connections = connections
         self._attempts: dict[int, Attempt] = {}
-        """Attempts by connection number, in the order of their Hellos."""
+        """Login attempts by connection number, in the order in which they arrived."""
         self._checking: dict[int, Attempt] = {}
-        """Attempts with a pending check, including those whose client has disconnected."""
+        """Login attempts whose credential check is pending, including those whose client has disconnected."""
 
     def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
-        """Return the Hello with the effective client id if the client is accepted; None if it is refused or pending."""
+        """Check a login. Return its Hello frame with the effective client id, or None if refused or pending."""
         if self._gate.is_open:
             return hello
         request = LoginRequest(
@@ -107,7 +107,7 @@ class Authentication:
         return sum(isinstance(attempt.check, kind) for attempt in self._checking.values()) >= CHECKS_MAX[kind]
 
     def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
-        """Handle the result of a check. Return the connection and its Hello if the client is accepted."""
+        """Handle the result of a slow credential check. If it passed, return the connection and its Hello frame."""
         attempt = self._checking.pop(event.connection)
         found = self._checked(attempt, event.result)
         connection = self._table.connections.get(event.connection)

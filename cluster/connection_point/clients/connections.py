@@ -28,7 +28,7 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
-"""Minimum size limit for a Hello when token logins are enabled."""
+"""When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
 
 
 class Connections:
@@ -69,11 +69,11 @@ class Connections:
         self.refusal_log = RefusalLog(clock, out)
         self.frame_bytes = self._limits.frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
-        """Endpoints of open sockets, by connection number. A forwarded client has a socket but no connection."""
+        """Endpoints of open sockets, by connection number, including those proxied to another connection point."""
 
     @property
     def login_bytes(self) -> int:
-        """The maximum size of a Hello."""
+        """The maximum size of a client's login frame (Hello), in bytes."""
         return max(self._limits.first_frame_bytes, TOKEN_FRAME_BYTES if self._gate.takes_tokens else 0)
 
     def new(self, number: int, endpoint: ClientEndpoint, address: str = "", certificate_name: str = "") -> Connection:
@@ -139,7 +139,7 @@ class Connections:
             connection.endpoint.set_paused(False)
 
     def refuse(self, connection: Connection, bye: Bye) -> None:
-        """Close a connection with a Bye, after sending its pending drop reports and acknowledgements."""
+        """Send the client its pending drop reports and acknowledgements, then a Bye frame, and disconnect it."""
         if connection.session is not None:
             self._drop_reports.send(connection.session)
             self._report_deferred(connection.session)

@@ -28,7 +28,7 @@ class ClientEndpoint(ABC):
 
     @abstractmethod
     def send(self, frame: ServerFrame) -> None:
-        """Send a frame to the client. Frames for different clients may share their columns; do not modify them."""
+        """Send a frame to the client. Do not modify it: frames for different clients may share their data."""
 
     @abstractmethod
     def close(self) -> None:
@@ -38,7 +38,7 @@ class ClientEndpoint(ABC):
         """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
 
     def connection_ended(self) -> Sequence[ClientFrame]:
-        """Handle the end of the connection. Return the frames to process before the session ends: an MQTT will."""
+        """Handle the end of the connection. Return any last frames to process, which publish an MQTT will message."""
         return ()
 
     @property

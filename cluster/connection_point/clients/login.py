@@ -1,4 +1,4 @@
-"""Logs clients in: validates Hello, locates the durable session, and closes the client's older connection."""
+"""Logs clients in: validates the Hello frame, locates the durable session, and closes any older connection."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Login:
         self.stops = False
         """The cluster is shutting down, so logins are refused."""
         self._asking: Counter[str] = Counter()
-        """The number of pending FindHome requests, by client id."""
+        """The number of unanswered requests to the coordinator for a durable session's location, by client id."""
         self._users: Counter[str] = Counter()
         """The number of connections, by user."""
 
@@ -195,7 +195,7 @@ class Login:
             raise Refusal("durable", f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit")
 
     def left(self, connection: Connection) -> None:
-        """Release the login attempt and the user's connection count for a closed connection."""
+        """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""
         self._authentication.cancel(connection.number)
         if connection.counted:
             _decrement(self._users, connection.counted)

@@ -12,9 +12,9 @@ from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye, ServerFrame
 
 FRAMES_PER_US = 2
-"""How many frames are split off the stream per microsecond. This cost is charged to the allowance on arrival."""
+"""How many frames are split off the socket's bytes per µs. That time is charged to the client's processing budget."""
 TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
-"""The low 16 bits of the frame size that results from reading a TLS handshake as a frame. That size exceeds 64 kB."""
+"""Identifies a client that speaks TLS to a plain port: the low 16 bits of its handshake, read as a frame size."""
 
 
 class SdkEndpoint(SocketEndpoint):

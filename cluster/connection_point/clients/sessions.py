@@ -1,4 +1,4 @@
-"""Creates sessions, with their numbers and queues, and sends Welcome."""
+"""Creates sessions, with their numbers and queues, and sends the Welcome frame that completes a login."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SESSIONS_PER_INCARNATION = 1 << 20
 
 
 class Sessions:
-    """Creates sessions. Each incarnation uses its own range of session numbers, so a restart does not reuse them."""
+    """Creates sessions. After each restart, session numbers come from a new range, so that none is reused."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class Sessions:
         self._counters["sessions"] = len(self._table.by_client_id)
 
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
-        """Send Welcome, followed by the `listed` subscriptions of a resumed session."""
+        """Confirm a login with a Welcome frame, followed by the `listed` subscriptions of a resumed session."""
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
         is_renamed = connection is not None and connection.is_renamed
@@ -129,7 +129,7 @@ class Sessions:
 
 
 def _held_frames(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterator[frames.Held]:
-    """Split a list of subscriptions into Held frames of about half the maximum frame size."""
+    """Split a resumed session's subscription list into Held frames of about half the maximum frame size."""
     gathered: list[tuple[int, str, str]] = []
     size = 0
     for one in listed:

@@ -14,10 +14,10 @@ T = TypeVar("T")
 
 PASS_MS: Final = 1000
 BATCH_MIN: Final = 64
-"""Minimum number of entries visited per tick."""
+"""Minimum number of connections or sessions that the periodic check visits per tick."""
 REST_PASSES: Final = 10
 REST_MS: Final = (REST_PASSES + 2) * PASS_MS
-"""Upper bound on the time until a resting entry is visited again."""
+"""Upper bound on the time for which the periodic check skips a resting (idle) connection or session."""
 
 
 class Sweep(Generic[T]):
@@ -31,11 +31,11 @@ class Sweep(Generic[T]):
         self._visited = self._passes = 0
         self._resting: set[int] = set()
         self._waking: dict[int, list[int]] = {}
-        """Resting keys by the pass in which they wake, modulo REST_PASSES."""
+        """The keys of skipped entries, by the pass in which they are visited again, modulo REST_PASSES."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether the last batch has completed a pass."""
+        """Whether the last batch has completed a pass over the whole table."""
         return self._visited >= len(self._keys)
 
     def batch(self, elapsed_ms: int) -> Iterator[T]:
@@ -52,10 +52,10 @@ class Sweep(Generic[T]):
                 yield entry
 
     def rest(self, key: int) -> None:
-        """Skip an entry until `wake`, but for less than REST_MS. The key picks the pass, which spreads out wake-ups."""
+        """Skip an idle entry until `wake` is called, but for less than REST_MS. Wake-ups are staggered by key."""
         self._resting.add(key)
         self._waking.setdefault(key % REST_PASSES, []).append(key)
 
     def wake(self, key: int) -> None:
-        """Visit a resting entry in every pass again."""
+        """Stop skipping an entry that `rest` has marked as idle."""
         self._resting.discard(key)

@@ -25,16 +25,17 @@ from cluster.wire.frames import Bye, ClientFrame
 
 ROUND_US = 2000
 TURN_US_MIN = 100
-"""Processing time per round, in microseconds, that all backlogged clients share, and the minimum share of one client. A
-flood delays other clients by about 2 ms, while a single client can load 10,000 subscriptions in a few rounds.
+"""Processing time in microseconds that all backlogged clients share per scheduling round, and the minimum share of one
+client. A flood thus delays other clients by about 2 ms, while one client can still load 10,000 subscriptions in a few
+rounds.
 """
 ROUND_US_MOST = 5000
-"""Hard limit on a round's processing time, since one frame may exceed its client's share. Clients that miss their turn
-go first in the next round.
+"""Hard limit on the processing time of one scheduling round, since one frame may exceed its client's share. Clients
+that were not served go first in the next round.
 """
 FRAME_US = 5
 REFILL_BELOW_US = TURN_US * 7 // 8
-"""A higher allowance is not refilled, so a device that sends single readings needs a refill only now and then."""
+"""A client's processing time budget is refilled only below this level, so light clients rarely need a refill."""
 
 
 class Turns:
@@ -60,11 +61,11 @@ class Turns:
         self._changes = changes
         self._validity = validity
         self._behind: dict[int, Connection] = {}
-        """Connections with a backlog, in the order of their next turns."""
+        """Connections with unprocessed frames, in the order in which they will be served."""
         self._parked: dict[int, Connection] = {}
-        """Connections blocked on filter parsing. Rounds skip them until `unpark`."""
+        """Connections that wait for filter parsing. The scheduler skips them until `unpark` is called."""
         self._spent: dict[int, Connection] = {}
-        """Connections whose allowance needs refilling."""
+        """Connections whose processing time budget (allowance) needs refilling."""
 
     def disconnected(self, connection: Connection) -> None:
         """End a connection whose client has gone, once the frames that it sent before are handled."""
@@ -75,7 +76,7 @@ class Turns:
             self._connections.closed(connection)
 
     def submit(self, connection: Connection, frames: Sequence[ClientFrame | bytes]) -> None:
-        """Queue a client's frames, and handle them now if it is the client's turn. All frames enter here.
+        """Queue a client's frames, and handle them now if it has processing time left. All frames enter here.
 
         An SDK frame is passed still encoded, so that decoding it also waits for the client's turn.
         """
@@ -88,7 +89,7 @@ class Turns:
             self.work(connection)
 
     def work(self, connection: Connection) -> None:
-        """Handle the connection's backlog until its allowance is spent or a frame must wait."""
+        """Handle the connection's queued frames until its time budget is spent or a frame must wait."""
         backlog, number = connection.backlog, connection.number
         handled = 0
         try:
@@ -131,7 +132,7 @@ class Turns:
                 self._connections.resume(connection)
 
     def next_round(self) -> None:
-        """Start a round: refill the allowances and work on the backlogs."""
+        """Start a scheduling round: refill the clients' time budgets, and handle their queued frames."""
         if not self._spent and not self._behind:
             return
         turn = TURN_US
@@ -161,7 +162,7 @@ class Turns:
             self._out.append(Again())
 
     def has_more(self) -> bool:
-        """Return whether any backlog could make progress in another round."""
+        """Return whether another scheduling round could handle any client's queued frames."""
         return bool(self._behind) and any(
             connection.full_ms is None and not connection.waits and not connection.awaits_login
             for connection in self._behind.values()

@@ -1,4 +1,4 @@
-"""Sends client ids to the exit points, which otherwise know clients only by key, for use in the matched output.
+"""Sends client ids to the exit points for their log of matches (matched output). Otherwise they know only numbers.
 
 An id is sent when the client opens its first subscription, before any publication can match. All ids are sent again
 when the lane to an exit point comes up, because the exit point may have restarted.
@@ -14,7 +14,7 @@ NAMES_PER_MESSAGE = 1000
 
 
 class ClientNames:
-    """The ids of the clients that have subscribed. `wanted` is False, and nothing is sent, without a matched output."""
+    """The ids of the clients that have subscribed. They are sent only if the log of matches is enabled (`wanted`)."""
 
     def __init__(self, wanted: bool) -> None:
         self._wanted = wanted
@@ -35,13 +35,13 @@ class ClientNames:
             self._ended.append(client)
 
     def lane_up(self, peer: Peer, out: list[Instruction]) -> None:
-        """Send all client ids to an exit point whose lane has come up."""
+        """Send all client ids to an exit point whose link (lane) has come up."""
         if self._wanted and peer.layer == EXIT_POINT:
             self._exit_points.add(peer)
             self._send([peer], list(self._names.items()), [], out)
 
     def lane_down(self, peer: Peer) -> None:
-        """Stop sending to an exit point until its lane is up again."""
+        """Stop sending to an exit point until the link (lane) to it is up again."""
         self._exit_points.discard(peer)
 
     def flush(self, out: list[Instruction]) -> None:

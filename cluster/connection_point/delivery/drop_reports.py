@@ -11,7 +11,7 @@ from cluster.wire import frames
 
 
 class DropReports:
-    """Turns the drops that an outbox has recorded into Dropped frames and counter increments."""
+    """Reports the notifications that a client's queue has dropped, in Dropped frames and in the metrics."""
 
     def __init__(self, clock: Clock, table: ClientTable, out: Output, counters: Counters) -> None:
         self._clock = clock

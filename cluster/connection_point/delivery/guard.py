@@ -41,11 +41,11 @@ class Guard:
 
     permission: Permission
     until_us: int = ALWAYS
-    """Publications accepted up to this time are tested. Microseconds since 1970."""
+    """Publications accepted up to this time are checked against the permission. Microseconds since 1970."""
     unanswered: int = 0
-    """The number of new normal forms that the matchers have not confirmed."""
+    """How many subscriptions were updated with the new permission and are not yet confirmed by the matchers."""
     stays: bool = False
-    """Whether the guard is permanent, because filter and permission together are too large for the matchers."""
+    """Whether the check is permanent, because a filter and the permission together are too large for the matchers."""
 
     def admits(self, taken_us: int, payload: bytes) -> bool:
         """Return whether the client may receive a publication that was accepted at `taken_us`."""
@@ -68,7 +68,7 @@ class Guard:
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
     def admitted_valid(self, publications: Iterable[ValidPublication]) -> list[ValidPublication]:
-        """Return the valid publications that the client may receive.
+        """Return the retained publications that the client may receive.
 
         All are tested regardless of their timestamp, because the query that found them may predate the permission.
         """

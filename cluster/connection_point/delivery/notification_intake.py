@@ -1,4 +1,4 @@
-"""Puts the notifications of a Deliver message into the sessions' queues.
+"""Puts the notifications that an exit point sends (in a Deliver message) into the sessions' queues.
 
 Each session's share passes through four stages: deduplication, filtering, the session's rules, and the queue.
 
@@ -31,7 +31,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Watermarks
 
 LONG_RUN = 32
-"""The average run length from which it is faster to detect duplicates per run than per publication."""
+"""If runs (one publisher's consecutive publications) average this length, deduplicating whole runs is faster."""
 
 _without_token = itemgetter(0, 1, 2)
 
@@ -59,7 +59,7 @@ class NotificationIntake:
         self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
-        """Queue each session's notifications, and acknowledge the runs that do not have to wait."""
+        """Queue an exit point's notifications by session. Acknowledge those that wait for neither space nor disk."""
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)
@@ -101,7 +101,7 @@ class NotificationIntake:
         run_of: Sequence[int],
         duplicates: set[int],
     ) -> tuple[Chunk, list[int]]:
-        """Return the notifications that are new to the session, and the runs whose first copies may still be queued.
+        """Remove duplicates. Also return their runs (publication batches), whose originals may still be queued.
 
         Args:
             runs: The indexes in the message of the chunk's runs.
@@ -141,7 +141,7 @@ class NotificationIntake:
         return chunk
 
     def _save_watermarks(self, chunk: Chunk) -> None:
-        """Persist the watermarks of the chunk's publishers, so that duplicates are detected after a restart."""
+        """Persist the highest sequence number of each publisher in the chunk, to detect duplicates after a restart."""
         for publisher, instance, _ in chunk.runs:
             self._journal.write(Took(publisher, instance, self._watermarks.upto((publisher, instance))))
 

@@ -1,4 +1,4 @@
-"""Splits a Deliver message into one chunk of notifications per session.
+"""Splits an exit point's Deliver message into one batch of notifications (chunk) per session.
 
 A Deliver message contains each publication once, but each session's chunk needs its own copy. Large messages are split
 with numpy, for all sessions at once. Most messages are small and are split in plain Python.
@@ -21,11 +21,11 @@ _FIRST_RUN = bytes(4)
 
 Names = list[tuple[str, int, int]]
 SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
-"""A session number, its chunk, and the indexes in the message of the chunk's runs and publications."""
+"""A session number, its notifications, and the indexes in the Deliver message of their runs and publications."""
 
 
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
-    """Yield each session's share of the message, in order. `names` are the message's runs without their tokens."""
+    """Yield each session's notifications, in order. `names` has (publisher, instance, time) per publication batch."""
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
     if notifications == sessions * (len(message.run) // 4):
         return _whole(message, names)

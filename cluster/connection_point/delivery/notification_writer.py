@@ -29,7 +29,7 @@ DROP_REPORT_MS = 100
 
 
 class NotificationWriter:
-    """Flushes the queues of the sessions that were touched in a round."""
+    """Sends the queued notifications of the sessions whose queue or credit has changed."""
 
     def __init__(
         self,
@@ -72,11 +72,11 @@ class NotificationWriter:
         return session.drops_reported_ms is None or self._clock.now_ms - session.drops_reported_ms >= DROP_REPORT_MS
 
     def has_more(self) -> bool:
-        """Return whether any session that was touched since the last `flush` has queued notifications."""
+        """Return whether any session that has changed since the last `flush` has queued notifications."""
         return bool(self._table.touched) and any(session.queue.queued for session in self._table.touched.values())
 
     def flush(self) -> None:
-        """Send the pending notifications and drop reports of every session that was touched in this round."""
+        """Send the pending notifications and drop reports of every session that has changed since the last call."""
         if not self._table.touched:
             return
         touched, self._table.touched = self._table.touched, {}

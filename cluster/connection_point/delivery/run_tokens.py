@@ -1,4 +1,4 @@
-"""Acknowledges runs of publications to the exit points, and so applies backpressure.
+"""Acknowledges delivered publications to the exit points, and withholds acknowledgements as backpressure.
 
 An exit point sends each run with a token, and counts the run as delivered when the token comes back in Delivered. A
 token is withheld until every notification of its run is within the limit of its queue and, for a durable session, on
@@ -18,41 +18,41 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 
 Token = tuple[int, int]
-"""An exit point's slot, and its token for a run."""
+"""An exit point's slot, and the number (token) with which one of its publication batches is acknowledged."""
 
 _token = itemgetter(3)
 
 
 def tokens_of(exit_point: int, message: Deliver, runs: list[int]) -> list[Token]:
-    """Return the tokens of the message's runs with these indexes."""
+    """Return the acknowledgement tokens of the message's publication batches (runs) with these indexes."""
     return [(exit_point, _token(message.runs[run])) for run in runs]
 
 
 class RunTokens:
-    """The tokens that this connection point still has to return to exit points."""
+    """The acknowledgements (tokens) that this connection point owes to exit points, one per publication batch."""
 
     def __init__(self, table: ClientTable, out: Output, journal: Journal) -> None:
         self._table = table
         self._out = out
         self._journal = journal
         self.held: dict[Token, int] = {}
-        """The withheld tokens, each with the number of queues and disk writes that it waits for."""
+        """The withheld acknowledgements, each with the number of queues and disk writes that it waits for."""
         self._ready: dict[int, list[int]] = {}  # by exit point
         self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
-        """Withhold the tokens until the session's queue admits the position."""
+        """Withhold these acknowledgements until the session's queue, up to `position`, is within its limit."""
         self._hold(tokens)
         session.holds.append((position, tokens))
 
     def hold_until_stored(self, tokens: list[Token]) -> None:
-        """Withhold the tokens until the journal's current batch is on disk."""
+        """Withhold these acknowledgements until the journal's current batch is on disk."""
         self._hold(tokens)
         self._journal.then(partial(self._stored, self._recoveries, tokens))
 
     def received(self, exit_point: int, message: Deliver) -> None:
-        """Queue the tokens of a processed message for sending, except those that are withheld."""
+        """Queue the acknowledgements for a processed Deliver message, except those that are withheld."""
         runs = (
             [run for run in message.runs if (exit_point, _token(run)) not in self.held] if self.held else message.runs
         )
@@ -61,7 +61,7 @@ class RunTokens:
             self._is_due = self._is_due or not message.can_wait
 
     def release(self, session: Session, *, everything: bool = False) -> None:
-        """Release the tokens whose notifications the session's queue now admits."""
+        """Release the acknowledgements whose notifications are now within the limit of the session's queue."""
         released = 0
         for position, tokens in session.holds:
             if not everything and not session.queue.admits(position):
@@ -73,11 +73,11 @@ class RunTokens:
             session.stalled_ms = None
 
     def hurry(self) -> None:
-        """Make the next `flush` send all ready tokens, including those that are not urgent."""
+        """Make the next `flush` send all ready acknowledgements, including those that are not urgent."""
         self._is_due = bool(self._ready)
 
     def flush(self) -> None:
-        """Send the ready tokens if any is urgent. Called once per round.
+        """Send the ready acknowledgements to the exit points if any is urgent. Called after each batch of events.
 
         Other tokens accumulate until the next tick, which saves two of the seven process wake-ups per batch.
         """
@@ -88,7 +88,7 @@ class RunTokens:
             self._ready = {}
 
     def reset(self) -> None:
-        """Discard all tokens at the start of a recovery, which retransmits the unacknowledged runs."""
+        """Discard all pending acknowledgements when a recovery starts, since it retransmits their publications."""
         self._recoveries += 1
         self.held = {}
         self._ready = {}

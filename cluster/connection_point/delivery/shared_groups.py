@@ -77,7 +77,7 @@ def _digest(text: str) -> int:
 
 
 class GroupDeliveries:
-    """The publications that each group has recently received at this connection point.
+    """The publications that each shared subscription group has recently received at this connection point.
 
     For an ordinary subscription, a publication is a duplicate if this connection point has seen it before. That test is
     not enough for a group: the first copy may have gone to a member at another connection point that has since crashed.

@@ -23,7 +23,7 @@ RETRY_MS, RETRY_MS_MAX = 100, 60_000
 
 
 class Freed(NamedTuple):
-    """The changes to a connection's window that take effect once a journal batch is on disk."""
+    """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
     connection: int
     places: int
@@ -31,9 +31,9 @@ class Freed(NamedTuple):
     size: int
     """The in-flight bytes that become free."""
     refused: list[int]
-    """The positions that may be sent again."""
+    """The queue positions of refused notifications that may now be sent again."""
     opens: bool
-    """Whether the batch records the connection itself, so that sending can start."""
+    """Whether the journal batch records that the client has connected, after which sending can start."""
 
 
 class DeliveryProgress:
@@ -51,27 +51,27 @@ class DeliveryProgress:
         self.sent = 0
         """The highest position ever sent."""
         self.ready: deque[int] = deque()
-        """The positions to send, in order. Settled ones are skipped."""
+        """The queue positions to send, in order. Those acknowledged or removed meanwhile are skipped."""
         self.flight: dict[int, int] = {}
         """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = {}
         """The retry time in ms of each refused notification in `flight`, by position."""
         self.deliveries: dict[int, int] = {}
-        """How often the application has seen each position; 0 if it may only have reached the client library.
+        """Delivery counts by queue position; 0 if the notification may have reached only the client library.
 
         These positions are flagged as redelivered when they are sent again.
         """
         self.counted = False
         """Whether `deliveries` has changed since it was last written to disk."""
         self._connection = 0
-        """Counts connections, so that a `Freed` of an earlier connection is ignored."""
+        """Counts the session's connections, so that window space freed for an earlier one is ignored."""
         self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
         self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
         self._refused: list[int] = []
         self._opens = False
 
     def attach(self, window: int) -> None:
-        """Start a connection, on which all unsettled notifications will be sent."""
+        """Start a connection, on which all unacknowledged notifications will be sent."""
         self.window = window
         self._connection += 1
         self.is_open = False
@@ -190,7 +190,7 @@ class DeliveryProgress:
         self._refused.append(position)
 
     def settled(self, position: int) -> None:
-        """Stop tracking a settled notification. Its window slot becomes free once the settlement is on disk."""
+        """Stop tracking an acknowledged or removed notification. Its window slot is freed once that is on disk."""
         self.deliveries.pop(position, None)
         if position in self.flight:
             self._free(position)
@@ -203,7 +203,7 @@ class DeliveryProgress:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def gather(self) -> Freed:
-        """Return and reset the changes that take effect once the current journal batch is on disk."""
+        """Return and reset the changes to the client's window that apply once the current journal batch is on disk."""
         freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens)
         self._freed = self._freed_bytes = 0
         self._refused = []

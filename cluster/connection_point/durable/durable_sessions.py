@@ -46,7 +46,7 @@ from cluster.wire.sequences import Watermarks
 
 
 class DurableSessions:
-    """Manages the lifecycle of durable sessions, and handles their Settle and SetAside frames."""
+    """Manages the lifecycle of durable sessions, and their clients' acknowledgements and paused subscriptions."""
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class DurableSessions:
         return any(one is session for one in self._unregistered)
 
     def register(self) -> None:
-        """Send the restored subscriptions to the matchers, unless a recovery has. Called before accepting clients."""
+        """Send the restored subscriptions to the matchers, unless a recovery already did. Called before any login."""
         unregistered, self._unregistered = self._unregistered, []
         for session in unregistered:
             for held in list(session.subscriptions.held.values()):
@@ -164,8 +164,8 @@ class DurableSessions:
         return session
 
     def greet(self, session: Session) -> None:
-        """Send a pending Welcome, if the connection is on disk and the matchers have confirmed the session's
-        changes.
+        """Complete a login with the Welcome frame, once the connection is recorded on disk and the matchers have
+        confirmed the session's subscription changes.
         """
         greeting = session.greeting
         if greeting is None:
@@ -210,7 +210,7 @@ class DurableSessions:
         session.subscriptions.held.charge_to(None)
 
     def settle(self, session: Session, frame: frames.Settle) -> None:
-        """Apply a Settle frame: the positions that the client has acknowledged, passed to its application, or refused.
+        """Apply a Settle frame, which lists the notifications acknowledged, passed to the application, or refused.
 
         Raises:
             Refusal: The frame is malformed, or the session is not durable.
@@ -231,7 +231,7 @@ class DurableSessions:
         self._table.touched[durable.number] = session
 
     def set_aside(self, session: Session, frame: frames.SetAside) -> int:
-        """Apply a SetAside frame, and reply once the change is on disk. Return the number of notifications moved.
+        """Pause or resume subscriptions, and reply once that is on disk. Return the number of notifications moved.
 
         Raises:
             Refusal: The frame is malformed, or the session is not durable.

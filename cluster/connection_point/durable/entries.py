@@ -10,7 +10,7 @@ from cluster.wire import columns
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify
 
 ENTRY_BYTES = 64
-"""The approximate overhead of a notification beyond its payload and subscription numbers; double with facts."""
+"""The approximate overhead of a notification beyond its payload and subscription numbers; double for a rule result."""
 
 RunKey = tuple[str, int, int]
 """A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
@@ -25,7 +25,7 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
     payload: bytes
     given: bool = False
     again: bool = False
-    """Whether the client may have received the notification before it was set aside."""
+    """Whether the client may have received the notification before its subscription was paused."""
     facts: Facts | None = None
     told_under: bytes = b""
 
@@ -35,7 +35,7 @@ decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 
 @dataclass(slots=True)
 class OwedNotification:
-    """An unsettled notification in a durable session's queue."""
+    """An unacknowledged notification in a durable session's queue."""
 
     position: int
     run: RunKey
@@ -45,7 +45,7 @@ class OwedNotification:
     blocks: bool
     """Whether its publisher must wait while the notification is beyond the queue's limit."""
     given: bool = False
-    """Whether it is a valid publication that was queued for a new subscription."""
+    """Whether it is a retained publication that was queued for a new subscription."""
     facts: Facts | None = None
     """The details of a rule's result; None for an ordinary notification."""
     told_under: bytes = b""
@@ -75,7 +75,7 @@ class OwedNotification:
 
 @dataclass(frozen=True, slots=True)
 class NotifyBatch:
-    """The notifications of one Notify frame. Either all of them have facts or none does."""
+    """The notifications of one Notify frame. Either all of them are rule results or none is."""
 
     entries: list[OwedNotification]
     again: list[bool]

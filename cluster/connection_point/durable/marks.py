@@ -1,4 +1,4 @@
-"""Per-session watermarks that deduplicate publications for a durable session that has moved.
+"""Deduplicates publications for a migrated durable session, by the last sequence number seen per publisher.
 
 Other sessions rely on the connection point's watermarks (`delivery/notification_intake.py`), because a publication
 reaches all sessions of a connection point at once. That does not hold for a session that has moved. A publication that
@@ -36,19 +36,19 @@ from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
 KEPT = 200_000
-"""The maximum number of publishers for which a session keeps a watermark."""
+"""The maximum number of publishers whose last sequence number a migrated session remembers."""
 
 
 class SessionMarks(Watermarks):
     def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
         super().__init__(KEPT)
         self.since_ms: int | None = None
-        """When the expiry period started; None until the next Tick."""
+        """When the expiry period of these watermarks started; None until the next tick."""
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
 
     def over(self, now_ms: int, away_ms: int) -> bool:
-        """Return whether the marks are older than `away_ms`. The first call starts the period."""
+        """Return whether these deduplication watermarks are older than `away_ms`. The first call starts the clock."""
         if self.since_ms is None:
             self.since_ms = now_ms
         return now_ms - self.since_ms > away_ms

@@ -1,4 +1,4 @@
-"""Reserves positions in a durable session's queue for the valid publications of a new subscription.
+"""Reserves positions in a durable session's queue for the retained publications that a new subscription receives.
 
 Valid publications are queued like other notifications, and must precede the subscription's live matches. Live matches
 can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
@@ -24,17 +24,17 @@ from cluster.messages import ValidPublication
 from cluster.wire import columns
 
 RESERVED = 1 << 32
-"""The number of positions reserved per subscription, which is more than any cluster has valid publications."""
+"""The number of queue positions reserved for a new subscription's retained publications: more than can exist."""
 
 Placed = tuple[int, int, int, Key | None]
-"""A saved reservation: (subscription number, next position, last position, key of the last publication queued)."""
+"""A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
 Given = tuple[int, str, int, list[int]]
-"""(subscription number, publisher, instance, sequences) of queued valid publications that may also arrive live."""
+"""(subscription number, publisher, instance, sequences) of queued retained publications that may also arrive live."""
 
 
 @dataclass(slots=True)
 class ReservedPlace:
-    """The positions reserved for one subscription. Those from `next` to `last` are still unused."""
+    """The queue positions reserved for one subscription's retained publications. `next` to `last` are unused."""
 
     initial: Initial
     next: int
@@ -42,35 +42,35 @@ class ReservedPlace:
 
 
 class Places:
-    """The position reservations in one session's queue."""
+    """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
 
     def __init__(self, queue: UnsettledQueue) -> None:
         self._queue = queue
         self.serving: dict[int, Initial] = {}
-        """The subscriptions, by number, that are still receiving their valid publications."""
+        """The subscriptions, by number, that are still receiving their retained publications."""
         self.initials: dict[int, Initial] = {}
-        """Those in `serving`, plus those that may still get a live duplicate. `InitialDelivery` removes entries."""
+        """The subscriptions that are receiving retained publications, or may still get one again as a live match."""
         self.closed: list[int] = []
-        """The last position of each reservation whose closing is not on disk yet."""
+        """The last position of each reserved range that has been closed in memory but not yet on disk."""
         self._places: dict[int, ReservedPlace] = {}
-        """The open reservations by subscription number, in position order."""
+        """The reserved position ranges that are still being filled, by subscription number, in position order."""
 
     def __contains__(self, number: int) -> bool:
         return number in self._places
 
     @property
     def first(self) -> tuple[int, ReservedPlace] | None:
-        """The earliest open reservation, with its subscription number."""
+        """The earliest reserved position range that is still being filled, with its subscription number."""
         return next(iter(self._places.items()), None)
 
     @property
     def free(self) -> int | None:
-        """The first unused position of the earliest open reservation."""
+        """The first unused queue position that is reserved for retained publications; None without a reservation."""
         return None if self.first is None else self.first[1].next
 
     @property
     def end(self) -> int:
-        """The last position that may be sent now."""
+        """The last queue position that may be sent now. Later ones wait behind retained publications."""
         closed = [*self.closed, *(place.last for place in islice(self._places.values(), 1))]
         return min(closed, default=self._queue.next)
 
@@ -81,7 +81,7 @@ class Places:
         self.serving[number] = self.initials[number] = initial
 
     def give(self, number: int, publications: Iterable[ValidPublication], *, blocks: bool) -> list[int]:
-        """Queue valid publications in the subscription's reservation, and return their positions.
+        """Queue retained publications at the positions reserved for the subscription, and return those positions.
 
         The caller must sort the queue if it already has later entries.
         """
@@ -98,7 +98,7 @@ class Places:
         return positions
 
     def close(self, number: int) -> None:
-        """Close a subscription's reservation, and mark its unused positions as settled."""
+        """Close the position range reserved for a subscription, and mark its unused positions as done (settled)."""
         place = self._places.pop(number)
         del self.serving[number]
         self.closed.append(place.last)
@@ -108,20 +108,20 @@ class Places:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def placed(self) -> list[Placed]:
-        """Return the open reservations in the form that `resume` takes."""
+        """Return the reserved position ranges that are still being filled, in the form that `resume` restores."""
         return [(number, place.next, place.last, place.initial.upto) for number, place in self._places.items()]
 
     def given(self) -> list[Given]:
-        """Return the queued valid publications that may also arrive live, in the form that `resume` takes."""
+        """Return the queued retained publications that may also arrive live, in the form that `resume` restores."""
         return [(number, *origin) for number, initial in self.initials.items() for origin in initial.given()]
 
     def on_disk(self, closed: list[int]) -> None:
-        """Mark these reservations as durably closed."""
+        """Record that the closing of these reserved ranges, given by their last positions, is on disk."""
         self.closed = [last for last in self.closed if last not in closed]
 
     def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
-        """Restore the reservations after a restart or move. Return whether any was closed for lack of a
-        subscription.
+        """Restore the reserved position ranges after a restart or migration. Return whether any had to be closed
+        because its subscription no longer exists.
         """
         closed = []
         for number, following, last, upto in placed:

@@ -1,4 +1,4 @@
-"""A durable session's unacknowledged notifications by position, and the set of settled positions.
+"""A durable session's unacknowledged notifications by position, and the settled (acknowledged or removed) positions.
 
 Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's valid publications
 (`places.py`). Settled positions are stored as a low watermark plus ranges above it.
@@ -36,11 +36,11 @@ class UnsettledQueue:
         self.stored = 0
         """All positions up to this one are on disk, except those in `unstored`."""
         self.unstored: set[int] = set()
-        """Positions that were filled after later ones and are not on disk yet."""
+        """Queue positions that were filled out of order and are not on disk yet."""
         self.settled = Ranges()
-        """The settled positions above the first unsettled one."""
+        """The acknowledged or removed positions that follow the first unacknowledged one."""
         self.discarded = 0
-        """All positions up to this one are settled and deleted from disk."""
+        """All notifications up to this position are acknowledged or removed, and deleted from disk."""
         self._fresh: list[OwedNotification] = []
         """The notifications that have not been passed to the journal yet."""
         self._count = self._ends = 0
@@ -83,7 +83,7 @@ class UnsettledQueue:
             self._append(self.entries.pop(position))
 
     def remove(self, position: int) -> None:
-        """Remove a notification and mark its position as settled."""
+        """Remove a notification and mark its position as done (settled)."""
         entry = self.entries.pop(position)
         self.bytes -= entry.size
         self._usage.bytes -= entry.size
@@ -140,12 +140,12 @@ class UnsettledQueue:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def upto(self, free: int | None) -> int:
-        """Return the position up to which all are settled. `free` is the first unused reserved position, if any."""
+        """Return the position up to which all are acknowledged or removed. `free` is the first unused reserved one."""
         upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
         return upto if free is None else min(upto, free - 1)
 
     def fresh_below_stored(self) -> list[int]:
-        """Return the positions in the next write that were filled after later ones."""
+        """Return the queue positions in the next disk write that were filled out of order."""
         return [entry.position for entry in self._fresh if entry.position in self.unstored]
 
     def appends(self) -> list[Write]:
@@ -162,8 +162,8 @@ class UnsettledQueue:
         return writes
 
     def discard(self, upto: int) -> list[Write]:
-        """Return the write that deletes the settled positions up to `upto` from disk, unless they are deleted
-        already.
+        """Return the disk write that deletes the acknowledged or removed notifications up to position `upto`, unless
+        they are deleted already.
         """
         self.settled.forget(upto)
         if upto <= self.discarded:
@@ -180,7 +180,7 @@ class UnsettledQueue:
         settled: Iterable[tuple[int, int]],
         entries: Iterable[tuple[int, StoredNotification]],
     ) -> list[OwedNotification]:
-        """Insert the former home's notifications before those that arrived here, and return the latter.
+        """Insert a migrated session's older notifications before those that were queued here, and return the latter.
 
         Args:
             upto: All positions up to this one were settled at the former home.

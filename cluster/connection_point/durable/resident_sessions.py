@@ -14,14 +14,14 @@ from cluster.users.gate import Gate, owner_of
 
 
 class ResidentSessions:
-    """The durable sessions whose home is this connection point."""
+    """The durable sessions that this connection point stores."""
 
     def __init__(self, config: Config) -> None:
         self.journal = Journal()
         """The journal for all disk writes of the connection point."""
         self.usage = SharedUsage()
         self.last_end = 0
-        """The number of the journal batch that deletes the most recently ended session or discarded copy."""
+        """The number of the journal batch that contains the latest deletion of a session."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -43,7 +43,7 @@ class ResidentSessions:
         return len(self._sessions) >= self._config.durable.sessions
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
-        """Restore the sessions of an earlier incarnation. Return them all, including those that were moving here."""
+        """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
         for saved in recovered.sessions:
             session = DurableSession.restored(saved, self.journal, self.usage, *self._limits())
             known = self._sessions if session.arriving is None else self._arriving
@@ -91,12 +91,12 @@ class ResidentSessions:
         self.last_end = self.journal.present
 
     def restart_mark_expiry(self) -> None:
-        """Restart the expiry period of all sessions' watermarks, because a recovery begins (`marks.py`)."""
+        """Restart the expiry timer of migrated sessions' deduplication state, because a recovery begins."""
         for session in self._sessions.values():
             session.restart_mark_expiry()
 
     def expire_marks(self, now_ms: int) -> None:
-        """Delete the watermarks of sessions that moved here long ago. Must not be called during a recovery."""
+        """Delete the deduplication state of sessions that moved here long ago. Must not be called during a recovery."""
         for session in self._sessions.values():
             session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 

@@ -55,7 +55,7 @@ from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
-"""For a connected client, valid publications may exceed half the quota while fewer than this many are unsent."""
+"""Retained publications may fill more than half a connected session's quota while fewer than this many are unsent."""
 
 
 class _Receipt(NamedTuple):
@@ -65,9 +65,9 @@ class _Receipt(NamedTuple):
     """The highest position that the writes cover."""
     freed: Freed
     given: list[int]
-    """The written positions that were filled after later ones."""
+    """The queue positions in these writes that were filled out of order."""
     closed: list[int]
-    """The last position of each reservation that the writes close."""
+    """The last position of each range, reserved for retained publications, that the writes close."""
 
 
 class DurableSession(SessionQueue):
@@ -91,19 +91,19 @@ class DurableSession(SessionQueue):
     ) -> None:
         self.number = number
         self.name = number
-        """The session id that the client knows: the session's number at its first home."""
+        """The session id that the client knows: the number under which the session was first created."""
         self.client_id = client_id
         self.arriving: tuple[int, int] | None = None
         self.frozen_to: int | None = None
-        """The slot that the session is moving to. `frozen` becomes True once this is on disk."""
+        """The slot of the connection point that the session is moving to. `frozen` is set once this is on disk."""
         self.frozen = False
         self.marks: SessionMarks | None = None
         self.is_owned = False
-        """Whether the session has ever belonged to a user, so that its normal forms may include a permission."""
+        """Whether the session has ever belonged to a user, so that its stored filters may include a permission."""
         self.receives: str | None = None
         """The user's receive permission under which the rules built their state; None if there never was a rule."""
         self.is_known_here = True
-        """False after a move, until the coordinator confirms this connection point as the session's home."""
+        """False after a migration, until the coordinator confirms that the session is now stored here."""
         self.mqtt: MqttState | None = None
         """The packet identifiers and will message, if an MQTT client has used the session."""
         self.instance = 0
@@ -113,7 +113,7 @@ class DurableSession(SessionQueue):
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
         self.context_valid: set[int] = set()
-        """The subscriptions that receive valid publications again whenever the context changes."""
+        """The subscriptions that receive retained publications again whenever the client's `$name` values change."""
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self._journal = journal
@@ -205,7 +205,7 @@ class DurableSession(SessionQueue):
         return self._losses.take_counts()
 
     def find(self, publisher: str, sequence: int) -> dict[str, Any] | None:
-        """Describe the unsettled notification of a publication for `inspection/why.py`; None if there is none."""
+        """Describe a publication's unacknowledged notification for `kittiwake why`; None if there is none."""
         for entry in reversed(self._queue.entries.values()):
             if entry.sequence == sequence and entry.run[0] == publisher:
                 state = "sent" if entry.position in self._delivery_progress.flight else "waiting"
@@ -218,7 +218,7 @@ class DurableSession(SessionQueue):
         return None
 
     def push(self, chunk: Chunk) -> Position:
-        """Queue notifications for the journal's current batch. Return the last position that blocks, or 0."""
+        """Queue and persist notifications. Return the position of the last one that can block its publisher, or 0."""
         lengths = columns.unpack(columns.UINT32, chunk.lengths)
         matches = columns.unpack(columns.UINT32, chunk.matches)
         numbers = columns.cut(chunk.numbers, [4 * count for count in matches])
@@ -323,7 +323,7 @@ class DurableSession(SessionQueue):
         return frozenset(self._shelf.numbers)
 
     def set_aside(self, numbers: Iterable[int], kept: Collection[int] = ()) -> int:
-        """Set aside exactly these subscriptions, and return the number of notifications moved.
+        """Pause these subscriptions and resume all others. Return how many notifications left or rejoined the queue.
 
         Their queued and in-flight notifications move to the shelf, in order. The shelved notifications of all other
         subscriptions are appended to the queue.
@@ -340,7 +340,7 @@ class DurableSession(SessionQueue):
         return moved
 
     def _read_all(self) -> None:
-        """Move all shelved notifications to the queue, after dropping the oldest that would exceed the quota."""
+        """Resume all paused subscriptions and requeue their notifications, dropping the oldest beyond the quota."""
         self._unread.trim_for_merge()
         self.set_aside(())
 
@@ -348,21 +348,21 @@ class DurableSession(SessionQueue):
 
     @property
     def serving(self) -> dict[int, Initial]:
-        """The subscriptions, by number, that are still receiving their valid publications."""
+        """The subscriptions, by number, that are still receiving their retained publications."""
         return self._places.serving
 
     @property
     def initials(self) -> dict[int, Initial]:
-        """The subscriptions for which a valid publication may still arrive as a live duplicate; see `Places`."""
+        """The subscriptions that may still receive a retained publication a second time, as a live match."""
         return self._places.initials
 
     def serve(self, number: int, initial: Initial) -> None:
-        """Reserve positions, so that a new subscription receives its valid publications before live ones."""
+        """Reserve queue positions, so that a new subscription receives its retained publications before live ones."""
         self._places.open(number, initial)
         self.save()
 
     def accepts_valid(self, number: int) -> bool:
-        """Return whether more valid publications may be queued for a subscription.
+        """Return whether more retained publications may be queued for a subscription.
 
         They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
         because the client receives no live notification until it has them all.
@@ -376,7 +376,7 @@ class DurableSession(SessionQueue):
         return self._queue.half_empty
 
     def give(self, number: int, publications: Iterable[ValidPublication]) -> None:
-        """Queue valid publications for a subscription, and write them with the journal's current batch."""
+        """Queue retained publications for a subscription, and write them with the journal's current batch."""
         entries = self._queue.entries
         last = next(reversed(entries)) if entries else 0
         blocks = self._blocks(columns.pack(columns.UINT32, [number]))
@@ -391,7 +391,7 @@ class DurableSession(SessionQueue):
         self._settlement.trim()
 
     def served(self, number: int) -> None:
-        """Close a subscription's reservation, so that the live notifications behind it can be sent."""
+        """Mark a subscription's retained publications as all queued, so that the live ones behind them can be sent."""
         self._places.close(number)
         self.save()
 
@@ -420,7 +420,7 @@ class DurableSession(SessionQueue):
     def attach(
         self, window: int, instance: int, *, expires_s: int = 0, max_deliver: int = 0, reports_handed: bool = False
     ) -> None:
-        """Start a connection. Once it is recorded on disk, all unsettled notifications are sent.
+        """Start a connection. Once it is recorded on disk, all unacknowledged notifications are sent.
 
         A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting.
         """
@@ -467,11 +467,11 @@ class DurableSession(SessionQueue):
         return batches
 
     def consume(self, upto: int) -> bool:
-        """Settle all positions up to `upto`. Return False if that position was never sent."""
+        """Acknowledge all notifications up to position `upto`. Return False if that position was never sent."""
         return self._settlement.consume(upto)
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Settle the positions that the client acknowledges. Return False if one was never sent."""
+        """Remove the notifications that the client acknowledges. Return False if one of them was never sent."""
         return self._settlement.acknowledge(positions)
 
     def count_handed(self, positions: Iterable[int]) -> bool:
@@ -493,7 +493,7 @@ class DurableSession(SessionQueue):
     # Migration --------------------------------------------------------------------------------------------------------
 
     def after(self) -> int:
-        """Return a position that this home will never reach, at which a new home can start numbering."""
+        """Return a queue position that will never be reached here, from which a migration's target can number."""
         return self._queue.next + RESERVED
 
     def arrive(self, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]) -> None:
@@ -513,8 +513,8 @@ class DurableSession(SessionQueue):
         self.save()
 
     def handed(self) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
-        """Return the encoded state, the encoded delivery counts and the notifications, for the new home's
-        `take_over`.
+        """Export the session for migration: its encoded state, its encoded delivery counts and its notifications. The
+        target connection point passes them to `take_over`.
         """
         assert not self.window, f"{self.client_id} is connected"
         entries = [(entry.position, entry.to_store()) for entry in self._queue.entries.values()]
@@ -531,8 +531,8 @@ class DurableSession(SessionQueue):
         entries: Iterable[tuple[int, StoredNotification]],
         marks: Iterable[tuple[str, int, int]],
     ) -> None:
-        """Complete a move: insert the former home's notifications before the local ones, and remove local
-        duplicates.
+        """Complete a migration: insert the previous connection point's notifications before those queued here, and
+        remove the duplicates among the latter.
         """
         assert self.arriving is not None, f"{self.client_id} is at home"
         state = decode_state(encoded)
@@ -570,24 +570,24 @@ class DurableSession(SessionQueue):
         self._settlement.trim()
 
     def deduplicate(self, chunk: Chunk) -> Chunk:
-        """Remove the publications that this moved session has already received, here or at a former home."""
+        """Remove the publications that this migrated session has already received, here or before it moved."""
         assert self.marks is not None, f"{self.client_id} has not moved"
         return self.marks.new_of(chunk, self.mark)
 
     def mark(self, origin: tuple[str, int], sequence: int) -> bool:
-        """Advance the session's watermark for a publisher. Return whether it advanced; False without watermarks."""
+        """Record a publisher's sequence number for deduplication. Return True if it is new and tracking is on."""
         if self.marks is None or not self.marks.raise_to(origin, sequence):
             return False
         self._journal.write(SaveMark(self.number, *origin, sequence))
         return True
 
     def restart_mark_expiry(self) -> None:
-        """Restart the watermarks' expiry period, because a recovery retransmits the publications in flight."""
+        """Restart the expiry timer of the deduplication state, because a recovery retransmits publications."""
         if self.marks is not None:
             self.marks.since_ms = None
 
     def expire_marks(self, now_ms: int, away_ms: int) -> None:
-        """Delete the session's watermarks once they have expired; see `marks.py`."""
+        """Delete a migrated session's deduplication state once it has expired; see `marks.py`."""
         if self.marks is not None and self.frozen_to is None and self.marks.over(now_ms, away_ms):
             self.marks = None
             self._journal.write(ForgetMarks(self.number))
@@ -597,11 +597,11 @@ class DurableSession(SessionQueue):
 
     @property
     def upto(self) -> int:
-        """The position up to which all notifications are settled."""
+        """The queue position up to which all notifications are acknowledged or removed."""
         return self._queue.upto(self._places.free)
 
     def gather(self) -> tuple[list[Write], _Receipt]:
-        """Return the session's pending writes and their receipt; see `Journalled`."""
+        """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
         queue = self._queue
         given = queue.fresh_below_stored()
         writes = [*queue.appends(), *queue.discard(self.upto), *self._shelf.gather()]

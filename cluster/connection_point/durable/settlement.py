@@ -28,7 +28,7 @@ from cluster.wire.columns import Column
 
 
 class Settlement:
-    """Settles the notifications of one durable session. It calls `changed` whenever the session needs saving."""
+    """Removes acknowledged or dropped notifications from a durable session, and calls `changed` to save it."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Settlement:
     # Client frames ----------------------------------------------------------------------------------------------------
 
     def consume(self, position: int) -> bool:
-        """Settle all positions up to this one. Return False if it was never sent."""
+        """Acknowledge all notifications up to this position. Return False if it was never sent."""
         if not 0 <= position <= self._delivery_progress.sent:
             return False
         entries = self._queue.entries
@@ -71,7 +71,7 @@ class Settlement:
         return True
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Settle the positions that the client acknowledges. Return False if one was never sent."""
+        """Remove the notifications that the client acknowledges. Return False if one of them was never sent."""
         for position in positions:
             if position > self._delivery_progress.sent:
                 return False
@@ -151,7 +151,7 @@ class Settlement:
     # Closed subscriptions ---------------------------------------------------------------------------------------------
 
     def keep(self, live: Column) -> None:
-        """Remove the matches of closed subscriptions, except in flight. `live` is a mask by subscription number."""
+        """Remove closed subscriptions' matches unless in flight. `live` is a mask by subscription number."""
         for entry in list(self._queue.entries.values()):
             if entry.position in self._delivery_progress.flight:
                 continue
@@ -169,7 +169,7 @@ class Settlement:
                 self.narrow(entry, columns.pack(columns.UINT32, kept))
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
-        """Reduce a notification's matches to these subscription numbers, and settle it if none is left."""
+        """Reduce a notification's matches to these subscription numbers, and remove it if none is left."""
         if numbers:
             self._queue.narrow(entry, numbers)
             return

@@ -26,14 +26,14 @@ from cluster.wire import columns
 
 
 class Shelf:
-    """The notifications that one durable session has set aside."""
+    """The notifications that one durable session stores for its paused (set aside) subscriptions."""
 
     def __init__(self, session: int, usage: SharedUsage, config: Durable) -> None:
         self._session = session
         self._usage = usage
         self._config = config
         self.numbers: set[int] = set()
-        """The subscriptions that are set aside."""
+        """The numbers of the subscriptions that the client has paused (set aside)."""
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in order, by their number on disk."""
         self.again: set[int] = set()
@@ -43,15 +43,15 @@ class Shelf:
         self._fresh: list[int] = []
         """The entries that have not been passed to the journal yet."""
         self._gone = 0
-        """The next `gather` deletes the entries up to this number from disk."""
+        """The next journal batch deletes the entries up to this number from disk."""
         self._closed: set[int] = set()
-        """Closed subscriptions whose notifications the next `gather` removes."""
+        """Closed subscriptions whose notifications are removed with the next journal batch."""
 
     def __len__(self) -> int:
         return len(self.entries)
 
     def split(self, numbers: bytes) -> tuple[bytes, bytes]:
-        """Split packed subscription numbers into those that are being read and those that are set aside."""
+        """Split packed subscription numbers into the active ones and the paused (set aside) ones."""
         if not self.numbers:
             return numbers, b""
         known = columns.unpack(columns.UINT32, numbers)
@@ -89,7 +89,7 @@ class Shelf:
         return entry
 
     def trim(self, messages: int, size: int, removed: Callable[[OwedNotification], None]) -> None:
-        """Drop the oldest entries until the shelf plus `messages` notifications of `size` bytes fits the quota.
+        """Drop the oldest entries until the rest, plus `messages` notifications of `size` bytes, fit the quota.
 
         Calls `removed` with each dropped notification.
         """
@@ -105,7 +105,7 @@ class Shelf:
             removed(self._remove(next(iter(self.entries))))
 
     def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Stop setting these subscriptions aside, and remove their notifications from the shelf.
+        """Resume these paused subscriptions, and remove and return the notifications stored for them.
 
         Returns:
             In order, each notification, its matches among these subscriptions, and whether the client may have received
@@ -117,7 +117,7 @@ class Shelf:
         return self._without(wanted)
 
     def close(self, number: int) -> None:
-        """Close a subscription. `gather` purges all closed subscriptions in one pass: a client may close thousands."""
+        """Mark a paused subscription as closed. Its notifications are purged later, together with any others."""
         self.numbers.discard(number)
         self._closed.add(number)
 
@@ -160,7 +160,7 @@ class Shelf:
         return writes
 
     def restore(self, numbers: Iterable[int], segments: Iterable[tuple[int, list[StoredNotification]]]) -> None:
-        """Restore the shelf from disk. Each segment is the number of its first entry, and its notifications."""
+        """Restore the paused subscriptions from disk. Each segment is (first entry number, notifications)."""
         self.numbers = set(numbers)
         for first, entries in segments:
             for place, one in enumerate(entries, first):

@@ -1,4 +1,4 @@
-"""The serialised state of a durable session, as saved to disk (`SaveSession`) and sent to a new home."""
+"""The serialised state of a durable session, as saved to disk and as sent to another connection point."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ class SavedState(msgspec.Struct, array_like=True):
     max_deliver: int
     next_position: int
     upto: int
-    """All positions up to this one are settled."""
+    """All notifications up to this queue position are acknowledged or removed."""
     settled: list[tuple[int, int]]
-    """The ranges of settled positions above `upto`."""
+    """The ranges of queue positions above `upto` that are acknowledged or removed."""
     window: int
     untold: Unreported
-    """The removals that were not reported to the client yet."""
+    """The dropped notifications that were not reported to the client yet."""
     places: list[Placed] = []
-    """The open position reservations, in order (`places.py`)."""
+    """The ranges of queue positions reserved for new subscriptions' retained publications, in order."""
     given: list[Given] = []
-    """The queued valid publications that may also arrive live."""
+    """The queued retained publications that may also arrive as live matches."""
     name: int = 0
     arriving: tuple[int, int] | None = None
     frozen_to: int | None = None
     moved: bool = False
     aside: list[int] = []
     parted: bool = False
-    """Whether a subscription was ever set aside, so that a crash can leave a notification on disk twice."""
+    """Whether a subscription was ever paused. Pausing moves notifications, so a crash can leave two copies."""
     owned: bool = False
     receives: str | None = None
     mqtt: MqttState | None = None
@@ -46,7 +46,7 @@ class SavedState(msgspec.Struct, array_like=True):
 
     @property
     def sent(self) -> int:
-        """The highest settled position, which is a lower bound for the highest one sent."""
+        """The highest acknowledged or removed position, which is a lower bound for the highest one sent."""
         return max((self.upto, *(last for _, last in self.settled)))
 
 

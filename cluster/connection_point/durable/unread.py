@@ -1,4 +1,4 @@
-"""Moves a durable session's notifications between its queue and its shelf (`shelf.py`).
+"""Moves the notifications of paused subscriptions out of a durable session's queue, and back when they resume.
 
 When the client sets a subscription aside, its notifications move from the queue to the shelf. When the client reads the
 subscription again, they are appended to the queue.
@@ -20,7 +20,7 @@ from cluster.wire import columns
 
 
 class UnreadSubscriptions:
-    """Sets one session's subscriptions aside and resumes them.
+    """Pauses (sets aside) and resumes the subscriptions of one durable session.
 
     Args:
         blocks: Returns whether a notification for these packed subscription numbers blocks its publisher.
@@ -42,10 +42,10 @@ class UnreadSubscriptions:
         self._losses = losses
         self._blocks = blocks
         self.parted = False
-        """Whether any subscription was ever set aside."""
+        """Whether the client has ever paused (set aside) a subscription."""
 
     def set_aside(self, wanted: set[int], kept: Collection[int]) -> int:
-        """Set aside exactly the `wanted` subscriptions; see `DurableSession.set_aside`."""
+        """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`."""
         moved = self._take_back(self._shelf.numbers - wanted)
         newly = wanted - self._shelf.numbers
         if newly:
@@ -60,7 +60,7 @@ class UnreadSubscriptions:
         return moved
 
     def trim_for_merge(self) -> None:
-        """Drop the oldest shelved notifications until shelf and queue together fit the session's quota."""
+        """Drop the oldest notifications of paused subscriptions until they fit the quota together with the queue."""
         self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
@@ -70,7 +70,7 @@ class UnreadSubscriptions:
         self._losses.removed(entry, QUOTA, sent=False)
 
     def _take_back(self, numbers: Collection[int]) -> int:
-        """Move the shelved notifications of these subscriptions to the queue, and return their number."""
+        """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
         back = self._shelf.take_out(numbers)
@@ -82,8 +82,8 @@ class UnreadSubscriptions:
         return len(back)
 
     def remove_duplicates(self) -> None:
-        """After a crash, keep only the later copy of a notification that was on disk twice because it was being
-        moved.
+        """Remove the older copy of each notification that a crash left on disk twice, which can happen while its
+        subscription is being paused or resumed.
         """
         if not self.parted:
             return

@@ -17,7 +17,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
-"""The shortest and the longest interval between two requests over which rates are measured."""
+"""The shortest and the longest time between two client list requests over which message rates are measured."""
 FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 
@@ -43,7 +43,7 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
 
 
 def measure_rates(session: Session, now_ms: int) -> None:
-    """Update the session's rates, unless the last sample is less than RATE_MS_MIN old."""
+    """Update the session's publication and notification rates, unless they were sampled within RATE_MS_MIN."""
     traffic = session.traffic
     sent = _sent(session)
     if traffic.sample is not None:

@@ -20,9 +20,9 @@ class SessionTotals:
         self._sessions = sessions
         self._sweep = Sweep(sessions)
         self._counted: dict[str, int] | None = None
-        """The totals of the last complete sweep; None if there was none."""
+        """The totals of the last complete pass over the sessions; None if there was none."""
         self._counting: Counter[str] = Counter()
-        """The partial totals of the current sweep."""
+        """The partial totals of the current pass over the sessions."""
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""

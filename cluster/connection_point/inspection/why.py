@@ -1,4 +1,4 @@
-"""Answers `Explain`: collects this connection point's facts about a subscription and a publication.
+"""Collects this connection point's facts about a subscription and a publication, for `kittiwake why`.
 
 The answer is a JSON document with up to two parts:
 
@@ -36,7 +36,7 @@ def explained(
     own_form: Callable[[Session, int], bytes],
     now_us: int = 0,
 ) -> Explained:
-    """Return the facts that answer an `Explain` request.
+    """Return the facts that show why a subscriber did or did not receive a publication (`kittiwake why`).
 
     Args:
         connection: The subscriber's connection, if it has one.

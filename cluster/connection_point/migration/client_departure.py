@@ -25,9 +25,9 @@ from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
 from cluster.wire import frames
 
 MOVING_AT_ONCE = 500
-"""Maximum number of clients plus their subscriptions that move at once. A single larger client moves alone."""
+"""Limits how much moves at once: each client counts 1, plus 1 per subscription. A larger client moves alone."""
 PATIENCE_MS = 1000
-"""How long a client that was asked to move counts against MOVING_AT_ONCE."""
+"""How long a client that was asked to move counts towards the limit on concurrent moves, MOVING_AT_ONCE."""
 
 
 class ClientDeparture:
@@ -50,7 +50,7 @@ class ClientDeparture:
         self._validity = validity
         self._session_sender: SessionSender | None = None
         self._stays = False
-        """Whether the departure is cancelled, but frozen durable sessions must still finish migrating."""
+        """Whether the departure is cancelled, but durable sessions past the point of no return must still migrate."""
         self.moving: list[str] | None = None
         """The addresses to redirect clients to; None unless this connection point is departing."""
         self._asked = 0
@@ -60,9 +60,9 @@ class ClientDeparture:
         self._going: dict[int, tuple[int, int]] = {}
         """By session number: (deadline in ms, share of MOVING_AT_ONCE) of the clients that are moving."""
         self._ended_by: tuple[int, set[int]] = (0, set())
-        """An epoch, and the exit points that have sent EpochEnd for it."""
+        """A cluster view's number (epoch), and the exit points that have reported the end of their traffic for it."""
         self._flushed: set[int] = set()
-        """The sessions that had moved before the current view change began."""
+        """The sessions whose clients had moved away before the current change of the cluster view began."""
 
     def with_sessions(self, session_sender: SessionSender) -> None:
         """Set the session sender, which is constructed later because of a circular dependency."""
@@ -116,7 +116,7 @@ class ClientDeparture:
         return self.moving is not None or self.session_sender.settled
 
     def stay(self) -> None:
-        """Cancel the departure. Durable sessions that are already frozen still migrate."""
+        """Cancel this connection point's departure. Durable sessions past the point of no return still migrate."""
         self.session_sender.stay()
         self._stays = self.moving is not None and self.session_sender.underway
         if not self._stays:
@@ -146,17 +146,17 @@ class ClientDeparture:
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
 
     def view_change(self) -> None:
-        """Record which clients have moved when a view change begins. They can be disconnected when it ends."""
+        """Note the clients that have moved away when a cluster view change begins. They may be closed after it."""
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
 
     def void(self) -> None:
-        """Reset the view change state when a recovery interrupts the change."""
+        """Forget which clients could be released after a cluster view change, because a recovery interrupts it."""
         self._flushed = set()
         self.session_sender.void()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
-        """Handle an exit point's EpochEnd. After the last exit point's, release the clients that had moved."""
+        """Note an exit point's end of traffic for a cluster view. After the last, release the clients that moved."""
         if self._ended_by[0] != epoch:
             self._ended_by = (epoch, set())
         ended = self._ended_by[1]

@@ -71,7 +71,7 @@ class FoldMoves:
     # At the departing connection point -------------------------------------------------------------------------------
 
     def moved(self, session: Session, successor: int | None) -> None:
-        """Handle Moved. A second Moved cancels the transfer, because that successor may have missed publications."""
+        """Record the session to which a client has moved. A second move cancels the transfer of its rule state."""
         self.move_over(session, is_whole=False)
         is_usable = not session.moved and session.durable is None
         session.rules.successor = successor if is_usable else None
@@ -99,7 +99,7 @@ class FoldMoves:
             self._finish(reply.former)
 
     def tick(self) -> None:
-        """Stop waiting for receivers that have left the cluster."""
+        """Stop waiting for rule state transfers to connection points that have left the cluster."""
         for slot in {slot for _, slot in self._in_flight.values() if not self._is_member(slot)}:
             self._abandon(slot)
 
@@ -146,7 +146,7 @@ class FoldMoves:
             self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
 
     def _give_valid(self, folded: FoldedSubscription[Session], *, wanted: bool) -> None:
-        """Feed the valid publications to a restarted rule, if its client requested them."""
+        """Feed the retained publications to a restarted rule, if its client requested them."""
         subscriptions, number = folded.session.subscriptions, folded.number
         held = subscriptions.held.get(number)
         if wanted and held is not None and held.normal_form is not None:

@@ -65,9 +65,9 @@ class ArrivingSession:
     batch: int = 0
     """The journal batch that persists the session."""
     held: bool = False
-    """Whether the matchers have the subscriptions, and the source has been notified."""
+    """Whether the matchers have the session's subscriptions, and the source connection point has been notified."""
     frozen: bool = False
-    """Whether the source has stopped accepting notifications, so that the migration must complete."""
+    """Whether the source connection point has stopped queueing notifications, so the migration must complete."""
     is_refused: bool = False
     finishing: bool = False
     """Whether the stored data has arrived and is being written."""
@@ -115,7 +115,7 @@ class SessionReceiver:
         self._notified_ms = 0
 
     def restore(self) -> None:
-        """Resume the incoming migrations that an earlier incarnation persisted."""
+        """Resume the incoming session migrations that were on disk at the restart."""
         for durable in self._resident_sessions.arriving:
             assert durable.arriving is not None, "at home"
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
@@ -234,7 +234,7 @@ class SessionReceiver:
             self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
-        """Allow the source to delete a session, once the coordinator has recorded its new home."""
+        """Let the source delete a migrated session, once the coordinator has recorded that it is now stored here."""
         if message.home == self._membership.slot and message.client_id in self._taken:
             source, handover = self._taken.pop(message.client_id)
             durable = self._resident_sessions.find(message.client_id)
@@ -243,7 +243,7 @@ class SessionReceiver:
             self._answer(source, handover, message.client_id, "taken")
 
     def step(self) -> None:
-        """Report "held" for each session whose subscriptions are now on disk and active at the matchers."""
+        """Confirm ("held") to the source each incoming session whose subscriptions are on disk and at the matchers."""
         for client_id, arrival in self._arrivals.items():
             session = arrival.session
             if arrival.held or self._membership.recovering or not session.subscriptions.in_force:
@@ -261,13 +261,13 @@ class SessionReceiver:
         return self._client_departure.takes_none and not (arrival.frozen or arrival.finishing)
 
     def _repeat_held(self, slot: int) -> None:
-        """Report the held sessions to a restarted source, which continues or cancels each migration."""
+        """Confirm the prepared incoming sessions again to a restarted source, which continues or cancels each."""
         for client_id, arrival in self._arrivals.items():
             if arrival.source == slot and arrival.held and not arrival.finishing:
                 self._report_held(client_id, arrival)
 
     def tick(self, now_ms: int) -> None:
-        """Discard sessions whose source has left, refuse sessions when departing, and repeat DurableMoved."""
+        """Drop incoming sessions whose source left, refuse them if departing, and re-report completed moves."""
         view = self._membership.view
         if self._membership.recovering or view is None:
             return

@@ -48,12 +48,12 @@ class DepartingSession:
 
     session: Session
     handover: int
-    """The id of the current attempt."""
+    """The id of the current attempt to migrate the session."""
     receiver: int | None = None
     refused: set[int] = field(default_factory=set)
-    """The slots that have refused the session because they are departing too."""
+    """The connection points, by slot, that have refused the session because they are departing too."""
     retry_ms: int | None = 0
-    """When to send BringSession; None while the receiver's reply is awaited."""
+    """When to offer the session to its receiver (BringSession message); None while the reply is awaited."""
     held: bool = False
 
 
@@ -85,10 +85,10 @@ class SessionSender:
         self._hands: dict[str, DepartingSession] = {}
         self._addresses: list[str] = []
         self._flushes = False
-        """Whether the current view change began after all sessions were held."""
+        """Whether the current cluster view change began after the receivers had confirmed every session."""
         self._freezes = False
         self.frozen = False
-        """Whether the decision to freeze the sessions is on disk."""
+        """Whether the decision to stop queueing notifications for the migrating sessions (the freeze) is on disk."""
         self._marks = Watermarks(0)
         channel.on_restart.append(self._start_over)
 
@@ -104,7 +104,7 @@ class SessionSender:
 
     @property
     def all_held(self) -> bool:
-        """Whether the receivers hold all sessions, so that the view change that precedes freezing can begin."""
+        """Whether the receivers have confirmed all sessions' subscriptions, so that the cutover can begin."""
         if self._freezes or self._resident_sessions.arriving:
             return False
         return bool(self._hands) and all(hand.held for hand in self._hands.values())
@@ -115,7 +115,7 @@ class SessionSender:
         return self._freezes
 
     def restore(self) -> None:
-        """Resume migrating the sessions that an earlier incarnation froze."""
+        """After a restart, resume migrating the sessions that had already stopped queueing notifications here."""
         for client_id in self._resident_sessions.client_ids:
             durable = self._resident_sessions.find(client_id)
             assert durable is not None, "just listed"
@@ -135,7 +135,7 @@ class SessionSender:
                 self._bring(self._add(self._table.sessions[durable.number]))
 
     def stay(self) -> None:
-        """Cancel all migrations, unless freezing has begun."""
+        """Cancel all session migrations, unless the cutover (freeze) has begun."""
         if self._freezes:
             return
         hands, self._hands = self._hands, {}
@@ -144,7 +144,7 @@ class SessionSender:
         self._flushes = False
 
     def ended(self, session: Session) -> None:
-        """Stop tracking a session that has ended, and cancel its migration unless freezing has begun."""
+        """Stop tracking a session that has ended, and cancel its migration unless the cutover (freeze) is on disk."""
         hand = self._hands.pop(session.client_id, None)
         if hand is not None and not self.frozen:
             self._cancel(hand)
@@ -181,7 +181,7 @@ class SessionSender:
         self._channel.send(hand.receiver, message)
 
     def _hand(self, hand: DepartingSession) -> None:
-        """Send the session's stored data to its new home."""
+        """Send the session's stored data to the connection point that takes it over."""
         assert hand.receiver is not None, "a frozen session without a receiver"
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
@@ -232,15 +232,15 @@ class SessionSender:
                 pass
 
     def view_change(self) -> None:
-        """Record whether the view change that is beginning can serve as the barrier for freezing."""
+        """As a cluster view change begins, record whether all sessions are ready to be handed over when it ends."""
         self._flushes = self.all_held
 
     def void(self) -> None:
-        """Do not freeze after a view change that a recovery has interrupted."""
+        """Postpone the sessions' cutover, because a recovery has interrupted the cluster view change before it."""
         self._flushes = False
 
     def flushed(self) -> None:
-        """Freeze the sessions, if the view change that has ended began after all of them were held."""
+        """Stop queueing for the sessions, if all were ready at their receivers before the finished view change."""
         if not self._flushes or not self.all_held:
             return
         self._flushes = False
@@ -251,7 +251,7 @@ class SessionSender:
         self._journal.then(self._freeze)
 
     def _freeze(self) -> None:
-        """Disconnect the clients and send the sessions' data, once the freeze is on disk."""
+        """Disconnect the clients and send the sessions' data, now that the decision to hand them over is on disk."""
         self.frozen = bool(self._hands)
         self._marks = self._watermarks.copy()
         for hand in list(self._hands.values()):
@@ -265,7 +265,7 @@ class SessionSender:
             self._hand(hand)
 
     def tick(self, now_ms: int) -> None:
-        """Start the attempts that are due, and replace receivers that have left the cluster."""
+        """Start the migration attempts that are due, and replace receivers that have left the cluster."""
         if self._membership.recovering or self._membership.view is None:
             return
         for hand in list(self._hands.values()):

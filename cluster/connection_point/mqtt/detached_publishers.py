@@ -24,7 +24,7 @@ from cluster.wire.mqtt_state import DetachedPublication
 
 
 class DetachedPublishers:
-    """Tracks detached publications while they wait for a recovery to end or for their acknowledgement."""
+    """Tracks publications made without a client connection, such as wills, until they are acknowledged."""
 
     def __init__(
         self, clock: Clock, membership: Membership, table: ClientTable, sessions: Sessions, intake: PublicationIntake
@@ -91,7 +91,7 @@ class DetachedPublishers:
         self._send_waiting()
 
     def end_acknowledged(self) -> None:
-        """End the sessions whose publications are acknowledged."""
+        """End the temporary publishing sessions whose publications are acknowledged."""
         in_flight, self.in_flight = self.in_flight, []
         for session, done in in_flight:
             if session.publications.unacknowledged:

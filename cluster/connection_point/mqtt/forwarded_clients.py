@@ -23,7 +23,7 @@ _decode_server_frames = msgspec.msgpack.Decoder(list[ServerFrame]).decode
 
 
 class ForwardedClients:
-    """Sends the messages of both ends, and accepts the clients that other connection points forward to this one."""
+    """Relays MQTT clients between the connection point with their socket and the one with their session."""
 
     def __init__(self, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns) -> None:
         self._membership = membership
@@ -40,7 +40,7 @@ class ForwardedClients:
             self._turns.disconnected(self.endpoints.pop(key).connection)
 
     def incarnation(self, slot: int) -> int:
-        """Return the incarnation of a connection point, or 0 if it is not in the view."""
+        """Return a connection point's process generation (incarnation), or 0 if it is not a cluster member."""
         member = None if self._membership.view is None else self._membership.view.member(Peer(CONNECTION_POINT, slot))
         return 0 if member is None else member.incarnation
 
@@ -61,7 +61,7 @@ class ForwardedClients:
 
 
 class ForwardedEndpoint(ClientEndpoint):
-    """The home's end of a forwarded client."""
+    """The endpoint, at the connection point that stores the session, of an MQTT client connected elsewhere."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class ForwardedEndpoint(ClientEndpoint):
 
 
 class HomeChannel:
-    """The socket's end of a forwarded client."""
+    """The link from the connection point with an MQTT client's socket to the one that stores its session."""
 
     def __init__(self, owner: ForwardedClients, connection: Connection, slot: int, now_ms: int) -> None:
         self._owner = owner
@@ -100,17 +100,17 @@ class HomeChannel:
         self._heard_ms = now_ms
 
     def send(self, frames: list[ClientFrame], *, opens: bool = False, ended: bool = False) -> None:
-        """Forward the client's frames to its home."""
+        """Forward the client's frames to the connection point that stores its session."""
         connection = self._connection
         identity = (connection.address, connection.certificate_name) if opens else None
         self._owner.channel.send(self._slot, FromClient(connection.number, _encode(frames), ended, identity))
 
     def receive(self, message: ToClient, now_ms: int) -> list[ServerFrame]:
-        """Return the frames in a message from the home."""
+        """Return the frames in a message from the connection point that stores the client's session."""
         self._heard_ms = now_ms
         return _decode_server_frames(message.data)
 
     def is_lost(self, now_ms: int, timeout_ms: int) -> bool:
-        """Return whether the home has died, or has been silent for longer than the timeout."""
+        """Return whether the session's connection point has died, or has been silent for longer than the timeout."""
         self._heard_ms = self._heard_ms or now_ms  # the clock is 0 before the first Tick
         return self._incarnation != self._owner.incarnation(self._slot) or now_ms - self._heard_ms > timeout_ms

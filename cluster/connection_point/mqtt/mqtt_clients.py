@@ -37,7 +37,7 @@ from cluster.users.gate import Gate
 from cluster.wire.frames import Bye, ClientFrame, ServerFrame
 
 SILENT_HEARTBEATS = 3
-"""A forwarded client's home counts as lost after this many heartbeat intervals without a message."""
+"""A proxied MQTT client is disconnected if its session's connection point is silent for this many heartbeats."""
 
 
 class MqttClients:
@@ -102,7 +102,7 @@ class MqttClients:
                     endpoint.flush()
 
     def tick(self, now_ms: int, elapsed_ms: int) -> None:
-        """Run the timers of the endpoints whose turn it is."""
+        """Run the timers of the next batch of MQTT endpoints."""
         self.system_topics.started_ms = self.system_topics.started_ms or now_ms
         self.next_tick.now_ms = now_ms
         self.next_tick = TickTime()
@@ -129,7 +129,7 @@ class MqttEndpoint(SocketEndpoint):
         self._protocol = protocol
         self._link = protocol.link
         self.connection = owner.connections.new(event.connection, self, event.address, event.certificate_name)
-        """The local connection. It ends when the client is forwarded, but still holds the client's login."""
+        """The local connection. It ends if the client is proxied to another connection point, but keeps the login."""
         self.connection.is_mqtt = self.connection.is_translated = True
         self._home: HomeChannel | None = None
         self._is_paused = self._is_disconnected = self._sent_goodbye = False
@@ -191,7 +191,7 @@ class MqttEndpoint(SocketEndpoint):
         return not self._protocol.is_persistent
 
     def received_from_home(self, message: ToClient) -> None:
-        """Handle the frames that the home has sent for this client."""
+        """Handle the frames for this client from the connection point that stores its session."""
         assert self._home is not None, "a message for a client that is not forwarded"
         for frame in self._home.receive(message, self._owner.clock.now_ms):
             self._translate(frame)
@@ -245,7 +245,7 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.connections.sockets.pop(self._number, None)
 
     def tick(self, now_ms: int) -> bool:
-        """Check the timeouts and send `$SYS` metrics that are due. Return whether this can pause for REST_MS."""
+        """Check timeouts and send due `$SYS` metrics. Return whether the checks can be skipped for REST_MS."""
         owner, protocol, link = self._owner, self._protocol, self._link
         protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
         if link.wants_metrics:

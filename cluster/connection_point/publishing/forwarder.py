@@ -16,7 +16,7 @@ MESSAGE_BYTES = 256 << 10
 """A message holds at most MESSAGE_CHANGES changes or about this many bytes. Either takes a matcher about 10 ms."""
 
 Taken = tuple[Run, bytes, bytes, int]
-"""The run, lengths and payload of one Publish frame as forwarded, and the payload's size as the client sent it."""
+"""One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""
 
 
 class Forwarder:

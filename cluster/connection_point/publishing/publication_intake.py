@@ -48,7 +48,7 @@ that started together are not all renewed at once.
 """
 
 _Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
-"""One acknowledgement of an `Acknowledge` message, with its outcome."""
+"""One entry of an exit point's Acknowledge message, with its counts of matched, rejected and duplicate publications."""
 
 
 class PublicationIntake:
@@ -88,7 +88,7 @@ class PublicationIntake:
         self._deferred: dict[int, Session] = {}
         """Sessions, by key, whose acknowledgements are sent on the next Tick."""
         self._durable: dict[int, Session] = {}
-        """Durable sessions and detached publishers, by the number that they currently publish under."""
+        """Durable sessions and temporary ones (for wills), by the session number that they now publish under."""
 
     def validate(self, session: Session, frame: frames.Publish) -> None:
         """Check that a client's frame is well-formed. Raises Refusal."""
@@ -164,7 +164,7 @@ class PublicationIntake:
         self._forwarder.publish(session.access_point, taken)
 
     def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
-        """Keep a frame's publications as valid. `payloads` have the user's role applied to them."""
+        """Retain a frame's publications for later subscribers. `payloads` have the user's role applied to them."""
         publications, permission, keys = session.publications, session.permission, frame.keys
         if not permission.unrestricted_publish:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
@@ -203,7 +203,7 @@ class PublicationIntake:
         return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
-        """Withdraw the valid publication with a replacing key, if the user is allowed to. Reply to `connection`."""
+        """Withdraw the retained publication stored under `key`, if the user is allowed to. Reply to `connection`."""
         permits = _permits(session)
         used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if used != key:
@@ -212,7 +212,7 @@ class PublicationIntake:
         self._validity.unpublish_key(connection, request, used, permits)
 
     def acknowledge(self, message: Acknowledge) -> None:
-        """Apply an exit point's acknowledgements. Those of valid publications are deferred until these are on disk."""
+        """Apply an exit point's acknowledgements. Those of retained publications wait until these are on disk."""
         self._acknowledge(zip(message.acknowledgements, message.outcomes, strict=True), is_saved=False)
 
     def _acknowledge(self, entries: Iterable[_Entry], *, is_saved: bool) -> None:
@@ -274,7 +274,7 @@ class PublicationIntake:
         self.outcomes.record(accepted, (matched, 0, 0))
 
     def _defer(self, session: Session, entry: _Entry) -> None:
-        """Apply an acknowledgement once its valid publications, and all earlier ones of the client, are on disk."""
+        """Apply an acknowledgement once the client's retained publications up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
         batch = self._validity.settle(
             session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
@@ -284,7 +284,7 @@ class PublicationIntake:
         self._validity.when(own.settled_in, own.claimed_in, partial(self._acknowledge, [entry], is_saved=True))
 
     def _report_failures(self, session: Session, rejected: list[tuple[int, str]]) -> None:
-        """Send an acknowledgement that lists the publications that were rejected or could not be kept as valid."""
+        """Send an acknowledgement that lists the publications that were rejected or could not be retained."""
         own = session.publications
         rejected = own.refused.with_reasons(rejected)
         own.refused.release(own.acknowledged)
@@ -315,11 +315,11 @@ class PublicationIntake:
     # Sessions -----------------------------------------------------------------------------------------------------
 
     def knows(self, number: int) -> bool:
-        """Return whether a durable session or a detached publisher publishes under this number."""
+        """Return whether a durable session, or a temporary one such as a will's, publishes under this number."""
         return number in self._durable
 
     def begin(self, number: int, session: Session) -> None:
-        """Register the number under which a durable session's new connection, or a detached publisher, publishes."""
+        """Register the number under which a durable session's new connection, or a temporary session, publishes."""
         self._durable[number] = session
 
     def disconnected(self, session: Session) -> None:
@@ -370,7 +370,7 @@ class PublicationIntake:
 
 
 def _permits(session: Session) -> Permits | None:
-    """Return a predicate for the valid publications that a client may replace, or None if it may replace all.
+    """Return a predicate for the retained publications that a client may replace, or None if it may replace all.
 
     A client may replace its own publications, and any that its current role would allow it to publish.
     """
@@ -381,6 +381,6 @@ def _permits(session: Session) -> Permits | None:
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record that a publication may not replace a valid one, unless another client instance now has the session."""
+    """Record that a publication may not replace a retained one, unless the client has restarted since."""
     if session.instance == instance:
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

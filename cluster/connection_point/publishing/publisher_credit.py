@@ -31,19 +31,19 @@ from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
 GROWTH: Final = 8
-"""Window growth per accepted publication. At full speed, the window is fully open after two acknowledgements."""
+"""How much a publisher's window grows per accepted publication. At full speed, two acknowledgements open it."""
 OLD_SDK_WINDOW: Final = 4096
 """The initial window for SDK versions without rule support. They split lists into batches of a quarter window (at most
 1,024), so a smaller window would interleave lists that are published concurrently.
 """
 STANDINGS: Final = 2
-"""The maximum standing, in full windows. It exceeds one window so that a few rejections have no effect."""
+"""The maximum of a publisher's score (standing), which caps its window, in full windows. Above 1 to forgive errors."""
 STANDING_LEAST: Final = 16
 REFUSED_COSTS: Final = 100
-"""The standing lost for each rejected publication."""
+"""How much each rejected publication lowers a publisher's score (standing), which caps its publish window."""
 REFUSED_PER_S: Final = 1000
-"""Above this rate of rejections over all clients, new clients and clients with rejections are limited to
-STANDING_LEAST. This stops a client from regaining a full window by reconnecting.
+"""Above this rate of rejected publications over all clients, new clients and clients with rejections get the minimum
+publish window, STANDING_LEAST. This stops a client from regaining a full window by reconnecting.
 """
 
 
@@ -66,12 +66,12 @@ class PublisherCredit:
         """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * self._flow.publish_window
-        """The maximum standing."""
+        """The maximum of a publisher's score (standing), which caps its window and falls with each rejection."""
 
     # The window -----------------------------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> tuple[int, int]:
-        """Initialise a connection's credit, and return the window for Welcome in publications and bytes."""
+        """Initialise a connection's credit, and return its first publish window in publications and bytes."""
         flow, own = self._flow, session.publications
         own.standing = self.best if self._is_calm else STANDING_LEAST
         own.credit_upto = 0
@@ -156,7 +156,7 @@ class PublisherCredit:
         self.publishers += 1
 
     def acknowledged(self, session: Session, count: int, refused: int) -> None:
-        """Update the slow start and the standing for `count` acknowledged publications, `refused` of them rejected."""
+        """Adjust the client's window caps for `count` acknowledged publications, `refused` of them rejected."""
         own = session.publications
         own.earned_window += GROWTH * max(count - refused, 0)
         if not refused and own.standing == self.best:

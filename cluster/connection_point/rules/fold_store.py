@@ -23,7 +23,7 @@ from cluster.messages.ids import SESSION_MASK
 
 STATUS, BACKLOG = b"s", b"b"
 LISTENING_US = 5_000_000
-"""Interval at which a heartbeat timestamp is persisted while there are durable rules.
+"""How often the connection point records on disk that it is alive, while durable sessions have rules.
 
 After a crash the outage is counted from the last heartbeat, so an alarm can be delayed by up to this long.
 """

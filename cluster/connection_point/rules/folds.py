@@ -49,11 +49,11 @@ NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
 """The tolerated clock skew between connection points. Timestamps further in the future are clamped."""
 HEAP_SLACK = 64
-"""The timer heap is compacted when it has this many entries more than four times the number of rules."""
+"""The heap of rule timers is compacted when it has more than four entries per rule, plus this many."""
 REMEMBERED = 50_000
 """The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
 ROW_US = 5
-"""Estimated CPU time to restate one key's current state, in microseconds."""
+"""Estimated CPU time to resend a rule's current state for one key, in microseconds."""
 NO_ATTRIBUTES = msgspec.msgpack.encode({})
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
@@ -75,7 +75,7 @@ class Folds:
         self._journal = journal
         self.store = FoldStore(journal)
         self.away_since_us = 0
-        """After a restart, the previous process's last heartbeat; reset to 0 once readings can arrive again."""
+        """When the previous process was last known to be alive, after a restart; 0 once readings can arrive again."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -175,7 +175,7 @@ class Folds:
         self._push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
     def send_failures(self, session: Session) -> None:
-        """Send `ended` for each failed rule to a client that resumes a durable session and may not have seen it."""
+        """Send an "ended" result for each failed rule to a resuming client, which may have missed it."""
         for number, folded in session.folds.items():
             if folded.failure is not None:
                 self._push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
@@ -233,7 +233,7 @@ class Folds:
             self._journal.changed(session.durable)
 
     def context_changed(self, session: Session) -> None:
-        """Snapshot the session's durable rules after a context change, because replay would use the new values."""
+        """Snapshot the session's durable rules when `$name` values change, since a replay would use the new ones."""
         for folded in session.folds.values():
             if folded.recorder is not None:
                 folded.recorder.drop_steps()

@@ -26,7 +26,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     numbers: bytes
     payload: bytes
     facts: list[Facts] = []
-    """One entry per notification if rules emitted the notifications, otherwise empty. `joined` cannot mix the two."""
+    """The details of each rule result; empty for ordinary notifications. A chunk never mixes the two kinds."""
 
     @property
     def size(self) -> int:
@@ -108,7 +108,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
 
 def joined(chunks: list[Chunk]) -> Chunk:
-    """Concatenate chunks in order, listing each run once."""
+    """Concatenate batches of notifications in order, merging their tables of origins (`runs`)."""
     if len(chunks) == 1:
         return chunks[0]
     places: dict[tuple[str, int, int], int] = {}

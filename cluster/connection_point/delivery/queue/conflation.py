@@ -25,7 +25,7 @@ from cluster.wire.columns import UINT32, pack, unpack
 Key = tuple[str, Any]
 """An attribute name, and its value as normalised by `same_value`."""
 Claims = list[tuple[Key, bytes]]
-"""One key per attribute, each with the packed numbers of the subscriptions that conflate by that attribute."""
+"""The (attribute, value) keys of a notification, each with the packed numbers of the subscriptions conflating by it."""
 
 READERS_PER_CLIENT = 4
 """The maximum number of single-attribute decoders per client; further attributes need a full decode.
@@ -90,7 +90,7 @@ class KeyAttributes:
         self._readers = {attribute: reader for attribute, reader in self._readers.items() if attribute in used}
 
     def claims(self, numbers: bytes, publication: bytes) -> Claims:
-        """Return the claims of a notification, given its packed subscription numbers and its payload."""
+        """Return the keys under which a notification replaces older ones, given its subscriptions and payload."""
         groups: dict[str, list[int]] = {}
         for number in unpack(UINT32, numbers):
             attribute = self._of.get(number)
@@ -111,7 +111,7 @@ class _Claim:
 
 
 class Newest:
-    """The claims of all queued notifications, which the caller identifies by item numbers.
+    """Tracks which queued notification (item) is the newest for each subscription and attribute value.
 
     Each operation is linear in the item's claims and in the existing claims on the same values.
     """
@@ -124,7 +124,7 @@ class Newest:
         return len(self._keys)
 
     def outdate(self, claims: Claims) -> list[int]:
-        """Revoke these claims from their current holders, and return the items that have no claim left."""
+        """Supersede the notifications queued under these keys. Return those that no subscription needs any more."""
         outdated = []
         for key, numbers in claims:
             before = self._claims.get(key)
@@ -150,13 +150,13 @@ class Newest:
         return outdated
 
     def add(self, item: int, claims: Claims) -> None:
-        """Record the claims of a new item. Call `outdate` with the same claims first."""
+        """Record a notification as the newest for these keys. Call `outdate` with the same `claims` first."""
         self._keys[item] = [key for key, _ in claims]
         for key, numbers in claims:
             self._claims.setdefault(key, []).append(_Claim(numbers, item))
 
     def remove(self, item: int) -> None:
-        """Delete the claims, if any, of an item that has left the queue."""
+        """Stop tracking a notification that has left the queue."""
         for key in self._keys.pop(item, ()):
             left = [claim for claim in self._claims[key] if claim.item != item]
             if left:

@@ -28,7 +28,7 @@ class Drops:
 
 
 class DropLog:
-    """The drops of one queue."""
+    """The notifications that one queue has dropped, until they are counted and reported to the client."""
 
     def __init__(self) -> None:
         self._unreported: dict[str, Drops] = {}

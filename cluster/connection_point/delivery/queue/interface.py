@@ -32,9 +32,9 @@ class SessionQueue(ABC):
     frozen = False
     """Whether the queue accepts no more notifications, because it is moving to another connection point."""
     arriving: tuple[int, int] | None = None
-    """While the queue is moving here: the slot that it comes from, and the number of the handover attempt."""
+    """While the queue is moving here: the connection point that it comes from, and the handover attempt's number."""
     marks: Watermarks | None = None
-    """The queue's own watermarks for deduplication, during a move and for a while after it."""
+    """The last sequence number received per publisher, for deduplication during a migration and a while after it."""
 
     @property
     @abstractmethod
@@ -49,7 +49,7 @@ class SessionQueue(ABC):
     @property
     @abstractmethod
     def last(self) -> Position:
-        """The position of the newest notification that can hold up a publisher."""
+        """The position of the newest notification that can cause backpressure on a publisher."""
 
     @abstractmethod
     def push(self, chunk: Chunk) -> Position:
@@ -73,7 +73,7 @@ class SessionQueue(ABC):
 
     @property
     def aside(self) -> frozenset[int]:
-        """The numbers of the subscriptions that the client has paused with SetAside."""
+        """The numbers of the subscriptions that the client has paused with a SetAside frame."""
         return frozenset()
 
     def save(self) -> None:  # noqa: B027
@@ -83,7 +83,7 @@ class SessionQueue(ABC):
         """Write a new or updated subscription to disk with the journal's current batch."""
 
     def save_normal_form(self, number: int, normal_form: bytes) -> None:  # noqa: B027
-        """Write a subscription's new normal form to disk, after its user's permission or its context has changed."""
+        """Write a subscription's normalised filter to disk, after the user's permission or `$names` have changed."""
 
     def mark_owned(self) -> None:  # noqa: B027
         """Record on disk that the session belongs to a user."""

@@ -60,7 +60,7 @@ REASONS = (DROP_OLDEST, DROP_NEWEST, LATEST_PER_KEY)
 """The reasons for which an outbox drops notifications."""
 
 STRICTNESS = {LATEST_PER_KEY: -3, DROP_OLDEST: -2, DROP_NEWEST: -1, BLOCK: 0, DISCONNECT: 1}
-"""The rank of each policy; the highest applies. block is 0, so that an array of ranks can grow by zero-filling."""
+"""The rank of each overflow policy. Of a notification's subscriptions, the highest applies. 0 is the default."""
 _LATEST: Final = -3
 _OLDEST: Final = -2
 _NEWEST: Final = -1
@@ -68,7 +68,7 @@ _BLOCK: Final = 0
 _DISCONNECT: Final = 1
 
 RUN_NAME_BYTES = 160
-"""The maximum size of a run's name in a frame."""
+"""The maximum bytes that the origin of a publication batch (publisher, instance, time) takes in a frame."""
 
 
 @dataclass(slots=True, eq=False)
@@ -86,7 +86,7 @@ class _QueuedStretch:
 
 
 class Outbox(SessionQueue):
-    """The in-memory queue of one subscriber. A position counts the calls of `push`.
+    """The in-memory notification queue of one subscriber. Each call of `push` gets the next queue position.
 
     Args:
         window: The maximum number of notifications in flight.
@@ -153,7 +153,7 @@ class Outbox(SessionQueue):
     # Queue --------------------------------------------------------------------------------------------------------
 
     def push(self, chunk: Chunk) -> Position:
-        """Append notifications. The policies apply in `settle`, or at once if the queue is full and has no credit."""
+        """Append notifications. Overflow policies apply in `settle`, or now if the queue is full and cannot send."""
         self._pushed = Position(self._pushed + 1)
         self._fresh.append(_QueuedStretch(self._pushed, chunk))
         self._fresh_messages += len(chunk)
@@ -184,7 +184,7 @@ class Outbox(SessionQueue):
         return first is None or position < first.position
 
     def settle(self) -> Mapping[str, int]:
-        """Apply the policies to newly pushed notifications, and return the drop counts by reason. Call after `take`."""
+        """Apply the overflow policies to new notifications, and return the drop counts by reason. Call after `take`."""
         if self._fresh:
             self._take_in()
         elif self._beyond:
@@ -192,7 +192,7 @@ class Outbox(SessionQueue):
         return self.drops.take_counts()
 
     def _take_in(self) -> None:
-        """Apply the policies to all newly pushed notifications."""
+        """Apply the overflow policies to all newly pushed notifications."""
         while self._fresh:
             entry = self._fresh.popleft()
             self._fresh_messages -= len(entry.chunk)
@@ -210,7 +210,7 @@ class Outbox(SessionQueue):
         return self._messages > self._queue_messages or self._bytes > self._queue_bytes
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
-        """Split a chunk into (strictness, part, whether it conflates). A conflating part has one notification."""
+        """Split a chunk by overflow policy into (policy rank, part, conflates). Conflating parts are single rows."""
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
@@ -370,7 +370,7 @@ class Outbox(SessionQueue):
         self._beyond_bytes -= entry.chunk.size
 
     def _advance(self) -> None:
-        """Admit the entries that are now within the limit."""
+        """Stop blocking the publishers of the entries that are now within the queue's limit."""
         while self._beyond:
             first = self._beyond[0].chunk
             messages = self._messages - self._beyond_messages + len(first)
@@ -449,7 +449,7 @@ class Outbox(SessionQueue):
         self._sieve, self._sifted_upto, self._sifted = sieve, self._pushed, None
 
     def _sift(self, entry: _QueuedStretch, sieve: Callable[[Chunk], Chunk]) -> bool:
-        """Pass the head entry through the sieve, and return whether any of its notifications remain."""
+        """Filter the first queue entry through `sieve`, and return whether any of its notifications remain."""
         if entry.position > self._sifted_upto:
             self._sieve = None  # every entry that needed the sieve has left the queue
         elif entry is not self._sifted:

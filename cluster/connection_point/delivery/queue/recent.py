@@ -25,13 +25,13 @@ FRAMES = 4096
 CHUNK_BYTES = 420
 """The approximate memory overhead of a chunk in the history: nine objects and a tuple."""
 RUN_BYTES = 200
-"""The approximate memory overhead of each further run in a chunk. Every single reading of a device is a run."""
+"""The approximate memory overhead of each further run (batch from one publisher) in a history entry."""
 
 Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
-"""The `runs`, `run`, `sequence`, `matches` and `numbers` columns of a chunk."""
+"""The columns of a notification batch that the history keeps: `runs`, `run`, `sequence`, `matches`, `numbers`."""
 
 Kept = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
-"""A history entry: session, its sent count after this chunk (0 if dropped), drop reason, bytes, and the columns.
+"""A history entry: session, notifications sent to it so far (0 for a drop), drop reason, size, and the columns.
 
 This is a plain tuple because a named tuple takes twice as long to create.
 """
@@ -62,7 +62,7 @@ class Recent:
         self._dropped: deque[Kept] = deque()
         self._dropped_bytes = 0
         self.accepted: deque[Run] = deque(maxlen=FRAMES)
-        """The runs of the latest Publish frames. The intake appends them."""
+        """The publication batches (runs) of the latest Publish frames. `PublicationIntake` appends them."""
         self._rejected: deque[tuple[str, int, str]] = deque(maxlen=FRAMES)
 
     @property

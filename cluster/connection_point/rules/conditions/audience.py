@@ -1,4 +1,4 @@
-"""Decides which of the matching subscriptions receive a condition's result.
+"""Decides which of the matching subscriptions receive a result of a condition (a named rule in the cluster).
 
 A result often repeats the attributes of a reading. If every matching subscription received it, subscribers would see
 readings twice, and a condition would consume its own results. So a result is delivered only to:
@@ -42,7 +42,7 @@ def has_results(runs: list[tuple[str, int, int]]) -> bool:
 
 
 def takes_results_only(session: Session) -> bool:
-    """Return whether this is the session of a condition defined with `of`."""
+    """Return whether this session runs a named rule whose input is other named rules' results (defined with `of`)."""
     return session.is_condition and OF_RESULTS in session.subscriptions.held
 
 
@@ -65,7 +65,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
 
 
 def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
-    """Return the valid publications without the condition results that the subscription must not receive."""
+    """Return the retained publications without the named rules' results that the subscription must not receive."""
     return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
 
 

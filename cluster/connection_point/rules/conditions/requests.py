@@ -29,7 +29,7 @@ from cluster.users.permission import Permission
 from cluster.wire import frames
 
 REQUEST_US: Final = 2000
-"""The cost of one request, charged to the client's filter budget. It includes the coordinator's work."""
+"""The cost in µs of one request about a condition, charged to the client's time budget for parsing filters."""
 RENEWALS_PER_LEASE: Final = 4
 
 
@@ -42,7 +42,7 @@ class AskedCondition:
 
 
 class ConditionRequests:
-    """Tracks the pending condition requests, at most one per connection."""
+    """Tracks the requests about conditions (named rules) that await the coordinator, at most one per connection."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class ConditionRequests:
     # Named conditions --------------------------------------------------------------------------------------------
 
     def must_wait(self, connection: Connection, frame: frames.Define) -> bool:
-        """Return whether a Define must wait for the previous reply, the filter budget or the parser's worker."""
+        """Return whether a request to define a condition must wait for the previous reply or for filter parsing."""
         if connection.number in self._asked or self._filter_work.must_wait(connection, frame.filter):
             return True
         session, parsing = connection.session, self._filter_parsing

@@ -40,15 +40,15 @@ from cluster.wire import frames
 from cluster.wire.results import PUBLISHER_PREFIX
 
 FIRST_CONNECTION: Final = -(1 << 40)
-"""Runners get connection numbers below this value."""
+"""The internal clients that run conditions (named rules) get connection numbers below this value."""
 LOOK_MS: Final = 250
 RECEIVE_WINDOW: Final = 256
 MAX_DELIVER: Final = 1 << 30
-"""Effectively unlimited, so that a result never becomes a dead letter."""
+"""The delivery limit of a condition's session: effectively none, so that no result becomes a dead letter."""
 
 
 class ConditionEndpoint(ClientEndpoint):
-    """Buffers the frames for a condition's runner until the end of the round."""
+    """Buffers the frames for the internal client that runs a condition, until the current events are handled."""
 
     def __init__(self, runner: ConditionRunner, out: Output) -> None:
         self.runner = runner
@@ -66,7 +66,7 @@ class ConditionEndpoint(ClientEndpoint):
 
 
 class RunningConditions:
-    """Starts, feeds and stops the condition runners of one connection point."""
+    """Starts, feeds and stops the internal clients (runners) that run this connection point's conditions."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class RunningConditions:
         """Endpoints by connection number. A closed endpoint stays until its buffered frames are handled."""
         self._definitions: dict[str, Definition] = {}
         self._version = 0
-        """The version of the definitions; 0 if the cluster has never had a condition."""
+        """The version of the list of condition definitions; 0 if the cluster has never had a condition."""
         self._next_connection = FIRST_CONNECTION
         self._looked_ms = 0
 
@@ -131,7 +131,7 @@ class RunningConditions:
             self._connect(definition, new_instance(definition.generation, self._clock.time_us))
 
     def tick(self) -> None:
-        """Periodically start runners for sessions that lack one, and resend unconfirmed status reports."""
+        """Periodically start the conditions stored here that are not running, and resend unconfirmed reports."""
         if self._version and self._clock.now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = self._clock.now_ms
             self._look()
@@ -150,7 +150,7 @@ class RunningConditions:
         return generation <= self._version and (definition is None or definition.generation != generation)
 
     def _look(self) -> None:
-        """Remove the runners, sessions and valid results of obsolete conditions, and start any missing runners."""
+        """Remove obsolete conditions with their sessions and retained results, and start those not yet running."""
         for number, endpoint in self._endpoints.items():
             definition = endpoint.runner.definition
             if not endpoint.is_closed and self._is_gone(definition.name, definition.generation):
