@@ -52,7 +52,7 @@ POLL_S = 0.05
 HEARD_S = 60.0
 """How long to wait for the caller to cancel this task after a signal has interrupted Ray's startup."""
 ENDED_S = 10.0
-"""How long to wait for stopping processes to release their locks on the matched output."""
+"""How long to wait for stopping processes to release their locks on the log of matched publications."""
 
 
 class Broker:
@@ -88,7 +88,7 @@ class Broker:
 async def launch(
     config: Config, *, fresh: bool = False, say: Callable[[str], None] | None = None
 ) -> AsyncIterator[Broker]:
-    """Start Ray, or connect to the configured Ray cluster, and start all roles. Leaving the context stops them.
+    """Start Ray, or connect to the configured Ray cluster, and start all processes. Leaving the context stops them.
 
     The cluster resumes from the state in the data directory, with its last layer sizes.
 
@@ -345,7 +345,7 @@ def _coordinators(ray: Any, actors: list[Any]) -> list[Any]:
 
 
 def _ended(ending: asyncio.Future[Any]) -> bool:
-    """Return whether this `end` call reached the active coordinator and stopped the cluster."""
+    """Await a coordinator's `end` call, and return whether it was the active one and has stopped the cluster."""
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
 
 

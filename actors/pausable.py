@@ -1,4 +1,4 @@
-"""Read-side backpressure for asyncio protocols, shared by lanes and client sockets."""
+"""Read-side backpressure for asyncio protocols, shared by the sockets to peer processes and to clients."""
 
 import asyncio
 

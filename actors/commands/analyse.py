@@ -1,4 +1,4 @@
-"""`kittiwake analyse`: Spark jobs over the matched output. Needs the `analytics` extra, but no Ray or cluster."""
+"""`kittiwake analyse`: Spark jobs over the log of matched publications. Needs the `analytics` extra, but no cluster."""
 
 from __future__ import annotations
 
@@ -276,7 +276,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
 
 
 def seal_input(source: Input) -> int | None:
-    """Seal the output rows that a stopped cluster left unsealed, and return the row count of the input.
+    """Convert the write-ahead files that a stopped cluster left to Parquet, and return the input's row count.
 
     Raises:
         OutputError: The output log is missing or damaged. Spark would report this only after its slow startup.

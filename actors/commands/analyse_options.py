@@ -159,7 +159,7 @@ def subscriptions_in(file: IO[bytes]) -> int:
 
 
 def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return each operation's name and resulting epochs from the output of `kittiwake transitions --json`."""
+    """Return each scaling operation's name and view numbers (epochs) from `kittiwake transitions --json` output."""
     document = _document(file, "--transitions")
     try:
         return named_operations(document)
@@ -168,7 +168,7 @@ def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
 
 
 def named_operations(operations: list[dict[str, Any]]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return the name of each scaling operation and the epochs that it created."""
+    """Return the name of each scaling operation, and the numbers (epochs) of the cluster views that it created."""
     return tuple(
         (changes(each["former"], each["wanted"]), tuple(step["epoch"] for step in each["steps"])) for each in operations
     )

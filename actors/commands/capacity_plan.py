@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler plan`: estimates the number of slices that a future load needs."""
+"""`kittiwake autoscaler plan`: estimates the number of broker processes that a future load needs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from autoscaler.policy import ScalingPolicy
 
 TARGET = 0.6
-"""Default target utilisation of the busiest slice, used if the policy sets none."""
+"""Default target utilisation of the busiest broker process, used if the scaling policy sets none."""
 SUBSCRIPTIONS_EACH = 400_000
 """Subscriptions per matcher partition, used if no policy is given."""
 
@@ -127,7 +127,7 @@ def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> d
 
 
 def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:
-    """Return the matcher grids that the policy allows, with enough partitions for the subscriptions."""
+    """Return the matcher layouts (partitions x copies) that the policy allows and that can hold the subscriptions."""
     from autoscaler.grid import Bounds
     from autoscaler.policy import MemoryUse
 

@@ -57,7 +57,7 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
 
 
 def chosen_url() -> str:
-    """Return the URL to use if neither --url nor KITTIWAKE_URL is set. Raises like `chosen_config`."""
+    """Return the cluster URL to use if neither --url nor KITTIWAKE_URL is set. Raises like `chosen_config`."""
     given = given_config(None)
     if given is not None:
         config = named_config(given)

@@ -22,7 +22,7 @@ MADE = {
     "settings": "Every setting of a cluster, with its default and what it means.",
     "service": "A systemd unit that starts the broker at boot.",
 }
-"""Names and descriptions of the generated examples, which are listed after the files."""
+"""Names and descriptions of the examples that `kittiwake config` generates rather than reads from a file."""
 
 SERVICE = """\
 # Starts Kittiwake at boot, and restarts it if it fails. To install it as a user service:

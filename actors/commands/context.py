@@ -42,7 +42,7 @@ context_option = click.option(
 
 
 def check_names(text: str, context: Context) -> None:
-    """Raise FilterError for the first `$name` in the filter that has no value in the context."""
+    """Raise FilterError for the first `$name` variable in the filter that was given no value."""
     for name in names_in(text):
         if name not in context:
             raise FilterError(f"${name} has no value: add --context {name}=VALUE", position=text.index(f"${name}"))
@@ -60,12 +60,12 @@ def filter_in_context(text: str, context: Context) -> Filter:
 
 
 def filter_in_any_context(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Parse a filter and widen it to match whatever it could match under any context. Raises FilterError."""
+    """Parse a filter and widen it to match all that it could for any values of its `$name` variables. May raise."""
     return Filter.from_tree(widest(template_of_text(text, limits)), limits) if names_in(text) else parse(text, limits)
 
 
 async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> None:
-    """Update the client's context from a stream of JSON lines, using only `names`. Report and skip invalid lines."""
+    """Update the client's filter variables in `names` from a stream of JSON lines. Report and skip invalid lines."""
     from actors.commands.publish import read_lines
 
     async for lines in read_lines(stream):

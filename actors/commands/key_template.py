@@ -12,7 +12,7 @@ _PLACE = re.compile(r"\{([^{}]+)\}")
 
 
 def key_of(template: str, reading: Publication) -> str:
-    """Return the reading's key. Raises RejectedError if an attribute is missing or the resulting key is invalid."""
+    """Fill in the `--key` template from a reading. Raises RejectedError for a missing attribute or an invalid key."""
 
     def value(place: re.Match[str]) -> str:
         found = reading.get(place[1])

@@ -10,7 +10,7 @@ Document = dict[str, Any]
 
 
 def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
-    """Describe the slots added and removed in each layer, for example `matcher +1 +2, exit point -1`."""
+    """Describe the processes added to and removed from each layer, by number: `matcher +1 +2, exit point -1`."""
     parts = []
     for layer, slots in wanted.items():
         present = former.get(layer, [])
@@ -22,7 +22,7 @@ def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
 
 
 def grid_words(grid: Document) -> str:
-    """Format a matcher grid, for example `2 partitions x 3 copies`."""
+    """Format the layout of the matchers, for example `2 partitions x 3 copies`."""
     copies = "1 copy" if grid["copies"] == 1 else f"{grid['copies']} copies"
     return f"{plural(grid['partitions'], 'partition')} x {copies}"
 
@@ -33,7 +33,7 @@ def has_copies(status: Document) -> bool:
 
 
 def grid_change(before: Document | None, after: Document | None, arrow: str = "->") -> str:
-    """Format a change of partitions x copies as ` (2 x 1 -> 1 x 4)`. Return "" if neither grid has several copies."""
+    """Format a change of matcher partitions x copies as ` (2 x 1 -> 1 x 4)`, or "" if there is one copy throughout."""
     if before is None or after is None or before == after or max(before["copies"], after["copies"]) == 1:
         return ""
     return " (" + f" {arrow} ".join(f"{one['partitions']} x {one['copies']}" for one in (before, after)) + ")"
@@ -55,7 +55,7 @@ def duration(milliseconds: int) -> str:
 
 
 def phases(operation: Document) -> dict[str, int]:
-    """Return the milliseconds that an operation has spent in each phase, over all its view changes."""
+    """Return the milliseconds that a scaling operation has spent in each phase, summed over its membership changes."""
     sums: dict[str, int] = {}
     for step in operation["steps"]:
         for phase, spent in step["phases_ms"].items():
@@ -84,7 +84,7 @@ def table(rows: list[tuple[str, ...]]) -> str:
 
 
 def describe_history(operations: list[Document]) -> str:
-    """Format scaling operations as a table. GROUPS is moved/minimum key groups; PHASES sums all view changes."""
+    """Format scaling operations as a table. GROUPS shows the subscription shards moved, and the minimum needed."""
     rows: list[tuple[str, ...]] = [
         ("NUMBER", "WHAT", "STATE", "GROUPS", "ENTRIES", "BYTES", "DURATION", "VIEWS", "PHASES (MS)", "REASON")
     ]
@@ -107,7 +107,7 @@ def describe_history(operations: list[Document]) -> str:
 
 
 def describe_plan(plan: Document) -> str:
-    """Format a scaling plan: the slices to start and stop, the key groups to move, and the strategy."""
+    """Format a scaling plan: the processes to start and stop, the subscription shards to move, and the strategy."""
     lines = []
     for what in ("start", "stop"):
         slots = [f"{layer.replace('_', ' ')} {slot}" for layer, some in plan[what].items() for slot in some]

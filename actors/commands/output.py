@@ -1,4 +1,4 @@
-"""`kittiwake output`: lists, verifies, tails and compacts the matched output."""
+"""`kittiwake output`: lists, verifies, tails and compacts the Parquet log of matched publications."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FOLLOW_S = 0.5
 
 
 def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]:
-    """Return the storage locations of the output's segments and of its write-ahead files. Raises KittiwakeError."""
+    """Return where the output log keeps its Parquet segments and its write-ahead files. Raises KittiwakeError."""
     from actors.storage.output_writer import output_places
     from cluster.output.disk import LocalDisk
 

@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler replay`: compares scaling policies on recorded signals."""
+"""`kittiwake autoscaler replay`: compares scaling policies on recorded load metrics."""
 
 from __future__ import annotations
 

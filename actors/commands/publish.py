@@ -36,7 +36,7 @@ class LineCounts:
     unit: str = "line"
     """The word for one input in messages: `line`, or `reading` for arguments."""
     line: int = 0
-    """Number of the last line passed to the client."""
+    """Number of the last input line passed to the client for publishing."""
     handed: int = 0
     bad: int = 0
     refused_here: int = 0
@@ -126,7 +126,7 @@ def pub(
 async def _publish_with_keys(
     client: Client, lines: list[tuple[int, bytes]], counts: LineCounts, ack: Acknowledge, valid_for: float, key: str
 ) -> int:
-    """Publish the lines concurrently but in order, and return how many the cluster rejected."""
+    """Publish lines with their `--key`, in order but without awaiting each reply. Return how many were rejected."""
 
     async def is_refused(number: int, reading: Publication) -> bool:
         try:

@@ -156,7 +156,7 @@ def replay(
 
 @dataclass(slots=True)
 class ReplayOutcome:
-    """Counts of the readings passed to the client, and the rejections among them."""
+    """Counts of the readings that a replay has passed to the client for publishing, and of those rejected."""
 
     handed: int = 0
     refused: list[RejectedError] = field(default_factory=list)

@@ -102,7 +102,7 @@ def disk_line(document: Mapping[str, Any]) -> list[str]:
 
 
 def rules_line(document: Mapping[str, Any]) -> list[str]:
-    """Return a line with cluster-wide statistics on stateful rules, or an empty list if there are no rules."""
+    """Return a line with cluster-wide statistics on stateful subscriptions (rules), or an empty list if none exist."""
     slices = [member.get("counters", {}) for member in document.get("members", [])]
 
     def total(name: str) -> int:

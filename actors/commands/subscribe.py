@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 BATCH = 1024
 READINGS = ("reading", "urgent")
-"""Kinds of notification that are printed as plain readings, even if a rule emitted them."""
+"""Kinds of notification that are printed as plain readings, even if a stateful subscription (rule) emitted them."""
 SILENT_S, SILENT_S_MAX = 5.0, 60.0
-"""Initial and maximum interval between checks whether a filter with no matches so far can match at all."""
+"""Initial and maximum interval at which `sub` checks whether a filter without any matches so far can ever match."""
 
 
 @click.command(short_help="Print matching readings as JSON lines.")
@@ -185,7 +185,7 @@ def _has_reader() -> bool:
 async def _explain_silence(
     client: Client, ids: Sequence[int], filters: Sequence[str], silent: AbstractSet[int]
 ) -> None:
-    """Check the filters that have no matches yet, with exponential backoff, and report once why one cannot match."""
+    """Periodically check the filters that have had no match yet, and report once if one cannot match, and why."""
     explained: set[int] = set()
     published = True
     delay_s = SILENT_S

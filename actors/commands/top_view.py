@@ -23,11 +23,11 @@ CODES: dict[Style, str] = {"bold": "1", "dim": "2", "head": "7", "green": "32", 
 BUSY, OVERLOADED = 0.7, 0.85
 """Utilisation thresholds for yellow and red. They match the dashboards and the KittiwakeSliceBusy alert."""
 FOOTER_LEAST = 3
-"""Lines reserved for changes and decisions if the terminal has at least TALL lines."""
+"""Lines reserved for recent scaling operations and autoscaler decisions, if the terminal has at least TALL lines."""
 TALL = 16
 GAP = "  "
 HELD = ("subscriptions", "sessions")
-"""Slice counters that are shown in addition to the rates."""
+"""Counts that `top` shows for each broker process, in addition to its rates."""
 
 
 @dataclass(frozen=True)
@@ -217,7 +217,7 @@ def _by_partition(rows: list[_Row], name: str) -> list[list[float]]:
 
 
 def _fitting(groups: list[list[_Row]], space: int) -> list[_Row]:
-    """Select the rows that fit the available lines, preferring layer summaries, lost slices and the busiest slices."""
+    """Select the rows that fit on screen, preferring layer summaries, then lost processes, then the busiest ones."""
     needed = sum(len(group) + (len(group) > 1) for group in groups)
     busiest = sorted((row for group in groups for row in group), key=lambda row: (row.state != "lost", -row.use))
     chosen = {id(row) for row in busiest}
@@ -322,7 +322,7 @@ def _footer(view: TopView) -> list[list[Segment]]:
 
 
 def _decision(entry: Document) -> Segment:
-    """Return a line such as `12:31:05 matcher 2 -> 3, done`."""
+    """Format an autoscaler decision as a line such as `12:31:05 matcher 2 -> 3, done`."""
     decision = entry["decision"]
     at = datetime.fromtimestamp(decision["at_s"]).strftime("%H:%M:%S")
     layers = {one["layer"]: one for one in decision.get("layers", ())}

@@ -24,7 +24,7 @@ from cluster.users.editing import NEW_FILE
 from cluster.users.permission import role_warnings
 
 IN_FORCE_S = 30.0
-"""How long to wait until every connection point has applied a change."""
+"""How long to wait until every connection point has applied a change to the users."""
 POLL_S = 0.1
 
 Edit = Callable[[str, str], str]

@@ -106,7 +106,7 @@ def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
 
 
 async def _conditions(config: Config) -> dict[str, Definition]:
-    """Return the conditions of the running cluster, or else those of the configuration."""
+    """Return the named rules (conditions) of the running cluster, or else those of the configuration."""
     admin = user_change.admin_for(config)
     if admin is None:
         return {name: config.definition(name) for name in config.conditions}

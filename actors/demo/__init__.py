@@ -1,4 +1,4 @@
-"""`kittiwake demo`: a local cluster with simulated city data, checked against an oracle.
+"""`kittiwake demo`: a local cluster with simulated city data, whose deliveries are checked independently.
 
 proof   runs the cluster, the publisher and the subscribers, and prints the result
 oracle  computes the expected deliveries in separate processes

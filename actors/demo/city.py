@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
-"""The map opens with a limit of 50 µg/m³, which shows the rush hours. The EU's 200 would rarely be exceeded."""
+"""The demo's map opens with a pollution limit of 50 µg/m³, which rush hours exceed. The EU's 200 rarely is."""
 VALID_S = 26
-"""Time to live of a reading: one day at the demo's speed, so that a new map has its 24-hour means immediately."""
+"""How long the broker retains a reading: one simulated day, so that a newly opened map has its 24-hour means."""
 GROWS_AFTER_S = 10.0
 
 
@@ -47,7 +47,7 @@ def with_page(config: Config, data: str | None) -> Config:
 
 
 def with_history(config: Config) -> Config:
-    """Enable the matched output for all readings, which the web page needs for its charts."""
+    """Configure the cluster to log all readings to disk, which the web page needs for its charts."""
     return replace(config, output=OutputSettings(path="output", all=True, retention_age_s=3600))
 
 
@@ -58,7 +58,7 @@ def delete_earlier_readings(config: Config) -> None:
 
 
 def city_year(data: str | None) -> Readings:
-    """Return all readings of the demo's city, starting with those published in the first part."""
+    """Return all readings of the demo's city, including those already published during the delivery check."""
     return CityGenerator(365 * 24 * READINGS_AN_HOUR) if data is None else open_readings(data)
 
 

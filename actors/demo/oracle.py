@@ -35,7 +35,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Task(msgspec.Struct, frozen=True):
-    """The work of one oracle process: evaluate the filters on every `shares`-th reading, starting at index `share`."""
+    """One process's part of computing the expected deliveries: every `shares`-th reading, from index `share`."""
 
     source: Source
     filters: list[str]
@@ -44,7 +44,7 @@ class Task(msgspec.Struct, frozen=True):
 
 
 def expected_bits(task: Task) -> bytes:
-    """Return one byte per publication in the task's share, with bit k set if filter k matches."""
+    """Return one byte for each publication that this task covers, with bit k set if filter k matches it."""
     tests = [(1 << place, parse(text).matches) for place, text in enumerate(task.filters)]
     return bytes(
         sum([bit for bit, holds in tests if holds(publication)])
@@ -53,7 +53,7 @@ def expected_bits(task: Task) -> bytes:
 
 
 class Oracle:
-    """Runs one oracle process per share. Leaving the context kills any that are still running."""
+    """Computes the expected deliveries in parallel subprocesses. Leaving the context kills any still running."""
 
     def __init__(self, source: Source, filters: list[str], shares: int = 1) -> None:
         self._processes = [
@@ -79,7 +79,7 @@ class Oracle:
                 pipe.close()
 
     def result(self) -> bytes:
-        """Wait for the processes and return one byte per publication. Blocking.
+        """Wait for the subprocesses, and return one byte per publication with a bit per matching filter. Blocking.
 
         Raises:
             RuntimeError: A process failed. The message includes its stderr.

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 PUBLISHER = "demo-publisher"
 OUTPUT = "output"
-"""The folder for the matched output, inside the report's folder."""
+"""The folder for the log of matched publications, inside the demo report's folder."""
 JOINS, LEAVES = 0.3, 0.65
 """The fractions of the readings published when the extra matcher joins and leaves."""
 READINGS = 100_000
@@ -99,7 +99,7 @@ class Pace:
 @dataclass(frozen=True, slots=True)
 class DemoOutcome:
     right: bool
-    """Whether the deliveries matched the oracle's."""
+    """Whether the subscribers received exactly the expected deliveries."""
     operations: list[dict[str, Any]]
 
 
@@ -209,7 +209,7 @@ def without_login(config: Config, show: Show) -> Config:
 
 
 def with_output(config: Config, folder: Path) -> Config:
-    """Return the configuration with its matched output in this folder, deleting any earlier output there."""
+    """Return the configuration changed to log matched publications in this folder. Deletes any earlier log there."""
     if (folder / "_kittiwake").is_dir():
         shutil.rmtree(folder)
     folder.mkdir(parents=True, exist_ok=True)
@@ -223,7 +223,7 @@ def _share(readings: Readings, limit: int | None) -> float:
 
 
 async def scale_meanwhile(admin: Admin, matchers: int, share: Callable[[], float], show: Show) -> None:
-    """Add a matcher when the published fraction reaches JOINS, and remove it at LEAVES. Report a refusal."""
+    """Add a matcher once the fraction JOINS of the readings is published, and remove it at LEAVES. Report a refusal."""
     try:
         for due, wanted in ((JOINS, matchers + 1), (LEAVES, matchers)):
             while share() < due:
@@ -331,7 +331,7 @@ def _show_report(report: ReadingsReport, show: Show) -> None:
 def _show_result(
     interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, bits: bytes, refusals: int, seconds: float, show: Show
 ) -> bool:
-    """Compare the deliveries with the oracle's result, show the comparison, and return whether they agree."""
+    """Compare the actual deliveries with the expected ones, show the comparison, and return whether they agree."""
     comparisons, verdict = verify(tally, bits, [interest.name for interest in interests], refusals)
     show("")
     for line in table(interests, tally, comparisons):

@@ -30,7 +30,7 @@ class SubscriberCounts:
 
 @dataclass(frozen=True, slots=True)
 class DeliveryComparison:
-    """One subscriber's deliveries compared with the oracle's result."""
+    """One subscriber's actual deliveries compared with the expected ones."""
 
     matched: int
     missing: int
@@ -60,12 +60,12 @@ class DeliveryTally:
 
     @property
     def arrivals(self) -> int:
-        """Total number of notifications received, including duplicates and foreign ones."""
+        """Total number of notifications received, including duplicates and those of unknown publications."""
         return sum(one.delivered + one.duplicates + one.foreign for one in self.received)
 
     @property
     def delivered(self) -> int:
-        """Total number of notifications received, excluding duplicates and foreign ones."""
+        """Total number of notifications received, excluding duplicates and those of unknown publications."""
         return sum(one.delivered for one in self.received)
 
     def sent(self, attributes: Publication) -> None:
@@ -75,7 +75,7 @@ class DeliveryTally:
         self.bits.append(0)
 
     def arrived(self, subscriber: int, publisher: str, sequence: int) -> bool:
-        """Record a notification. Return whether it is sampled, in which case the caller must also call `content`."""
+        """Record a notification. Return True if it is picked for a spot check; the caller must then call `content`."""
         one = self.received[subscriber]
         index = sequence - 1
         if publisher != self.publisher or not 0 <= index < len(self._sent_at):
@@ -101,9 +101,7 @@ class DeliveryTally:
             self.received[subscriber].altered += 1
 
     def compare(self, expected: bytes) -> list[DeliveryComparison]:
-        """Compare each subscriber's deliveries with `expected`, the oracle's byte of subscriber bits per
-        publication.
-        """
+        """Compare each subscriber's deliveries with `expected`: one byte per publication, one bit per subscriber."""
         matched = [0] * len(self.received)
         missing = [0] * len(self.received)
         surplus = [0] * len(self.received)
@@ -148,7 +146,7 @@ class DemoVerdict:
 def verify(
     tally: DeliveryTally, expected: bytes, names: list[str], refused: int
 ) -> tuple[list[DeliveryComparison], DemoVerdict]:
-    """Compare the deliveries with the oracle's result, and describe each fault."""
+    """Compare the actual deliveries with the expected ones, and describe each fault."""
     verdict = DemoVerdict()
     comparisons = tally.compare(expected)
     if refused:

@@ -13,10 +13,10 @@ from cluster.wire.frames import Bye
 READ_BYTES = 64 << 10
 """Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
 UNREAD_BYTES = 256 << 10
-"""Write buffer size, beyond the kernel's buffer, at which the state machine receives ClientFull."""
+"""Unsent bytes, beyond the kernel's buffer, at which a client is reported to the state machine as not keeping up."""
 CLIENT_BUFFER_BYTES = 8 << 20
-"""Write buffer size at which the connection is aborted. Credit limits notifications much earlier; this limit stops a
-client that sends requests and never reads the replies.
+"""Write buffer size at which the connection is aborted. Flow control limits notifications much earlier; this limit
+stops a client that sends requests and never reads the replies.
 """
 LINGER_S = 5.0
 """How long a closing connection may take to flush its write buffer before it is aborted."""
@@ -45,7 +45,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """One client's connection. All connections share one read buffer, because each read is copied before the next."""
 
     PROTOCOL = ""
-    """The client's protocol, as reported in ClientConnected."""
+    """The name of the client's protocol, which is reported to the state machine when the client connects."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
     """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))

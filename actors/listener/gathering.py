@@ -1,4 +1,4 @@
-"""Delays the small messages of many clients by a few milliseconds, so that they cross the layers as one batch.
+"""Delays the small messages of many clients by a few milliseconds, so that the cluster handles them as one batch.
 
 A batch causes seven wakeups in four processes, which cost about 0.5 ms of CPU time whether it holds one publication or
 fifty. Devices send one reading at a time, so without this delay almost every reading would be a batch of its own.
@@ -18,18 +18,18 @@ from cluster.messages import ClientBytes, ClientReads, Event
 
 SMALL_BYTES = 2048
 SILENT_US = 40_000
-"""A read is sporadic if it has at most SMALL_BYTES and the client's previous read was at least SILENT_US ago."""
+"""A socket read may be batched (is sporadic) if it has at most SMALL_BYTES and follows SILENT_US of client silence."""
 MANY_READS = 30
 COUNTED_US = 100_000
-"""Sporadic reads are batched while at least MANY_READS arrive within COUNTED_US, which is 300 per second."""
+"""Small reads from mostly idle clients are batched only while MANY_READS arrive per COUNTED_US: 300 per second."""
 READS_PER_MS = 8
-"""Maximum reads in a batch per millisecond of delay. A larger batch takes too long to cross the layers."""
+"""Maximum socket reads in a batch, per millisecond of batching delay. A larger batch takes too long to process."""
 TURN_READS = 256
 """Maximum reads dispatched per event loop iteration. If 10,000 devices send at once, other clients are served in
 between, and a subscriber gets the first readings before the last ones can overflow its queue.
 """
 TURN_BYTES = 32 << 10
-"""Maximum bytes dispatched per iteration during a backlog, when a read may hold several readings."""
+"""Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
 
 
 class Gathering:
@@ -38,7 +38,7 @@ class Gathering:
     def __init__(self, dispatch: Callable[[Event], None]) -> None:
         self._dispatch = dispatch
         self.wait_ms = 0
-        """Maximum delay of a read. 0 disables batching."""
+        """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
         self._waiting: dict[int, ClientBytes] = {}
         self._heard_us: dict[int, int] = {}
         """Time of each connection's last read."""
@@ -47,7 +47,7 @@ class Gathering:
         self._is_busy = self._is_due = False
 
     def take(self, read: ClientBytes) -> None:
-        """Dispatch a read immediately, or hold it for the next batch."""
+        """Pass a client's bytes to the state machine immediately, or keep them for the next batch."""
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
@@ -69,7 +69,7 @@ class Gathering:
             self._dispatch_soon()
 
     def _count_sporadic(self, now_us: int) -> bool:
-        """Count a sporadic read, and return whether their rate is high enough for batching."""
+        """Count a small read from a mostly idle client, and return whether such reads are frequent enough to batch."""
         self._count += 1
         in_time = 0 <= now_us - self._counted_from_us <= COUNTED_US
         if self._count >= MANY_READS or not in_time:
@@ -93,7 +93,7 @@ class Gathering:
             self._dispatch_soon()
 
     def closed(self, connection: int) -> None:
-        """Dispatch a closed connection's waiting read, and drop its state."""
+        """Pass on any bytes of a closed connection that are still waiting for a batch, and drop its state."""
         self._heard_us.pop(connection, None)
         if connection in self._waiting:
             self._dispatch(self._waiting.pop(connection))

@@ -27,7 +27,7 @@ The second is long because one busy program may run many clients, and aborting w
 MAX_PENDING = 4096
 """Maximum pending handshakes. Beyond it the oldest is aborted, since it is the closest to timing out."""
 REFRESH_S = 60.0
-"""How often the files are checked while no client connects, so that the expiry metric stays current."""
+"""How often the certificate files are checked while no client connects, so that the expiry metric stays current."""
 READ_BYTES = 64 << 10
 
 

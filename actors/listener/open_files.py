@@ -12,7 +12,7 @@ from cluster.config import Config
 MOST = 1 << 20
 """The highest limit that Linux allows by default."""
 RESERVED = 1024
-"""File descriptors reserved for lanes, data files and rejected connections; at most a quarter of the limit."""
+"""File descriptors reserved for peer links, data files and rejected connections; at most a quarter of the limit."""
 
 
 def allow_open_files(wanted: int = MOST) -> int:

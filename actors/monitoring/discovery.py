@@ -1,4 +1,4 @@
-"""Prometheus service discovery: a JSON document that lists the metrics endpoints of the current slices.
+"""Prometheus service discovery: a JSON document that lists the metrics endpoints of the cluster's processes.
 
 The coordinator serves it over HTTP (`http_sd_configs`) and atomically rewrites it in the data directory
 (`file_sd_configs`). A slice's `instance` label is its layer and slot, not its address, so a replacement process

@@ -183,7 +183,7 @@ class _Families(Collector):
         self._taken = taken
 
     def describe(self) -> Iterable[Family]:
-        """Describe no metrics in advance, because the set depends on the layer."""
+        """Declare no metrics to the Prometheus registry in advance, because they depend on the kind of process."""
         return []
 
     def collect(self) -> Iterator[Family]:

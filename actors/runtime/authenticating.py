@@ -32,7 +32,7 @@ log = logging.getLogger("kittiwake")
 
 
 class Authenticator:
-    """Executes Authenticate instructions, and reports each result as an Authenticated event.
+    """Checks client logins in the background, and reports each result to the state machine as an Authenticated event.
 
     Passwords are checked one at a time. Directory requests run concurrently.
     """
@@ -116,7 +116,7 @@ async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
 
 @lru_cache(maxsize=4)
 def _context(ca: str | None) -> ssl.SSLContext:
-    """Return the TLS context for a directory. An empty `ca` raises ValueError, and never selects the system's CAs."""
+    """Return the TLS context for the user directory. An empty `ca` raises ValueError rather than use system CAs."""
     if ca is None:
         return ssl.create_default_context()
     if not (certificates := certificates_in(ca)):

@@ -28,7 +28,7 @@ log = logging.getLogger("kittiwake")
 
 
 class FilterWorker:
-    """Executes ParseFilter instructions one at a time, and passes each FilterParsed to `emit` from a thread."""
+    """Parses expensive filters in a subprocess, one at a time, and passes each result to `emit` from a thread."""
 
     def __init__(self, emit: Callable[[FilterParsed], None]) -> None:
         self._emit = emit

@@ -1,4 +1,4 @@
-"""Manages the lanes from one process to its peers: dialling, reconnecting and reading them fairly.
+"""Manages one process's acknowledged links (lanes) to its peers: dialling, reconnecting and reading them fairly.
 
 Received messages are dispatched one at a time, for at most `turn_ns` per event loop iteration (a turn). The remaining
 messages wait for later turns, and their sockets are paused until then.
@@ -28,7 +28,7 @@ from cluster.wire.codec import decode_message
 from cluster.wire.lane import Lane
 
 TURN_NS = 50_000_000
-"""Time budget for lane messages per event loop iteration. The message in progress is always finished.
+"""Time budget for messages from peer processes per event loop iteration. The message in progress is always finished.
 
 Without it, one iteration would process a full 2 MB socket buffer. If that holds 100,000 unsubscriptions, it takes 0.7
 s.
@@ -43,20 +43,20 @@ class Dispatch(Protocol):
 
 
 class PeerLink:
-    """The lane to one incarnation of a peer, and the connection that currently carries it."""
+    """The acknowledged link (lane) to one run of a peer process, and the TCP connection that currently carries it."""
 
     def __init__(self, identity: Identity, member: Member | None) -> None:
         self.identity = identity
         self.peer = identity.peer
         self.member = member
-        """The address to dial, or None if the peer dials this process. Incarnation 0 accepts any incarnation."""
+        """The peer to dial, or None if it dials us. If its restart number (incarnation) is 0, any is accepted."""
         self.lane = Lane()
         self.protocol: LaneProtocol | None = None
         self.dialling: asyncio.Task[None] | None = None
 
 
 class Lanes:
-    """All lanes of one process.
+    """All the acknowledged links (lanes) between this process and its peer processes.
 
     Args:
         runs: Returns whether the shell is still running.
@@ -77,7 +77,7 @@ class Lanes:
         self._owners: dict[LaneProtocol, PeerLink] = {}
         self._dirty: dict[Peer, PeerLink] = {}
         self._gone: dict[Peer, int] = {}
-        """The newest fenced incarnation of each peer. It and older ones may not connect again."""
+        """Each peer's highest restart number (incarnation) declared gone. It and lower ones may not reconnect."""
         self._flushing = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
@@ -90,7 +90,7 @@ class Lanes:
         return bound
 
     def close(self) -> None:
-        """Close the port, and close every lane once its write buffer is flushed."""
+        """Stop listening for peers, and close the link to each peer once its write buffer is flushed."""
         if self.server is not None:
             self.server.close()
         for link in self.links.values():
@@ -111,7 +111,7 @@ class Lanes:
             self._dirty[peer] = link
 
     def backlogs(self) -> list[Backlog]:
-        """Return each peer's minimum unacknowledged backlog since the previous call."""
+        """Return, for each peer, the lowest backlog of sent but unacknowledged messages since the previous call."""
         return [(*peer, *link.lane.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
 
     def send(self, peer: Peer, body: bytes) -> None:
@@ -130,7 +130,7 @@ class Lanes:
         return sum(link.lane.held_bytes for link in self.links.values() if link.protocol is not None)
 
     def await_flushed(self) -> None:
-        """Dispatch Flushed once all peers have acknowledged everything sent."""
+        """Send the state machine a Flushed event once all peers have acknowledged everything sent to them."""
         self._flushing = True
         self._loop.call_soon(self.see_flushed)
 
@@ -149,7 +149,7 @@ class Lanes:
                     link.protocol.write(pieces)
 
     def connect(self, member: Member) -> None:
-        """Dial a peer until it connects, unless a lane to this incarnation already exists."""
+        """Dial a peer process until it connects, unless a link to this same run of it already exists."""
         identity = Identity(member.layer, member.slot, member.incarnation)
         link = self.links.get(member.peer)
         if link is not None and link.identity == identity:
@@ -160,7 +160,7 @@ class Lanes:
         link.dialling = self._run(self._dial(link))
 
     def disconnect(self, member: Member) -> None:
-        """Close the lane to a peer, and fence this incarnation and all older ones."""
+        """Close the link to a peer, and refuse future connections from this run of it and from earlier runs."""
         self._gone[member.peer] = max(member.incarnation, self._gone.get(member.peer, 0))
         link = self.links.get(member.peer)
         if link is not None and link.identity.incarnation <= member.incarnation:
@@ -250,13 +250,13 @@ class Lanes:
         self.see_flushed()
 
     def _wait(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
-        """Queue these frames for a later turn, behind other waiting lanes, and pause the socket until then."""
+        """Postpone these received frames to a later event loop iteration, and pause their socket until then."""
         assert protocol not in self._waiting, "read while it waits"
         protocol.pause()
         self._waiting[protocol] = bodies
 
     def _end_turn(self) -> None:
-        """Process the frames left over from the last turn, and resume reading the lanes that have caught up."""
+        """Process the frames postponed by the last loop iteration, and resume reading the sockets that caught up."""
         self._turn_ends_ns = None
         while self._waiting:
             protocol = next(iter(self._waiting))
@@ -283,7 +283,7 @@ class Lanes:
             link.dialling = self._run(self._dial_later(link))
 
     def _redial_unconnected(self, reason: str) -> None:
-        """Redial every unconnected link, because a connection that failed in its handshake is not tied to a link."""
+        """Redial every unconnected peer after a failed handshake, since the peer that it was for is not recorded."""
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.info("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)

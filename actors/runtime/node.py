@@ -17,7 +17,7 @@ BUSY: Final = (0, 1, 2, 5, 6, 7)
 Steal counts because slices cannot use that time. Guest time is already included in user and nice.
 """
 COUNTED: Final = 8
-"""Number of leading fields that add up to a core's total time."""
+"""Number of leading fields of a CPU line in /proc/stat that add up to the core's total time."""
 
 
 def available_cores() -> int:

@@ -1,4 +1,4 @@
-"""Interfaces of the components to which a shell delegates process control, file writes and login checks."""
+"""Interfaces to which a state machine's I/O driver (shell) delegates process control, file writes and logins."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ class Supervisor(Protocol):
     """Starts and stops processes for the coordinator, and persists its state."""
 
     def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
-        """Start a process in the background. The shell receives SpawnFailed if that fails, and Died if it dies
-        later.
+        """Start a process in the background. A failed start is reported as a SpawnFailed event, and a later crash as a
+        Died event.
         """
         ...
 
@@ -25,12 +25,12 @@ class Supervisor(Protocol):
         ...
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Durably save the coordinator's state and one history entry. An exception stops the shell."""
+        """Durably save the coordinator's state and a scaling history entry. An exception stops the coordinator."""
         ...
 
 
 class SessionWriter(Protocol):
-    """Writes a connection point's durable sessions and valid publications."""
+    """Writes a connection point's durable sessions and retained publications to disk."""
 
     def write(self, batch: Store) -> None:
         """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""
@@ -43,7 +43,7 @@ class LoginChecker(Protocol):
     """Runs a connection point's slow login checks in the background."""
 
     def check(self, connection: int, check: Any) -> None:
-        """Start a check, and dispatch Authenticated when it finishes."""
+        """Start checking a client's login, and report the result as an Authenticated event."""
         ...
 
     def close(self) -> None: ...
@@ -55,7 +55,7 @@ class Closing(Protocol):
 
 class OutputSink(Protocol):
     def perform(self, instruction: Instruction) -> None:
-        """Execute an output instruction, or buffer it until `flush`. An exception from either stops the shell."""
+        """Execute an instruction for the log of matched publications, or buffer it until `flush`. Errors are fatal."""
         ...
 
     def flush(self) -> None:

@@ -74,7 +74,7 @@ from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
-"""If the last tick is older than this, a client event triggers the next tick without waiting for the timer."""
+"""If the last timer tick is older than this, the next client event triggers a tick without waiting for the timer."""
 YIELD_NS_MOST = 10_000_000
 """Maximum time that CPU contention adds to the pause between two steps of background work."""
 
@@ -97,7 +97,7 @@ def _needs_no_disk(instruction: Instruction) -> bool:
 
 
 class Shell:
-    """Drives one state machine and owns its lanes, client sockets and timer.
+    """The I/O driver of one state machine. It owns the links to peer processes, the client sockets and the timer.
 
     Args:
         handler: The state machine. It may be set later, once the ports are known; earlier events are dropped.
@@ -158,7 +158,7 @@ class Shell:
         return bound
 
     async def bind_clients(self) -> tuple[str, int]:
-        """Bind the client port and return its address. Clients are accepted only after a ServeClients instruction."""
+        """Bind the client port and return its address. Clients are accepted only once the state machine says so."""
         return await self.clients.bind()
 
     def held_bytes(self) -> int:
@@ -175,7 +175,7 @@ class Shell:
         self.post(Stored(upto))
 
     def store_failed(self, error: BaseException) -> None:
-        """Fail the shell because sessions or output cannot be written. Thread-safe."""
+        """Stop this process because its sessions or its log of matched publications cannot be written. Thread-safe."""
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._fail, error)
 
@@ -185,14 +185,14 @@ class Shell:
         self._flush()
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
-        """Execute the instructions from a direct call to the state machine, and fail the shell if the call raises."""
+        """Run `work`, a direct call to the state machine, and execute the instructions it returns. Errors are fatal."""
         try:
             self.perform(work())
         except Exception as error:
             self._fail(error)
 
     async def stop(self) -> None:
-        """Flush the pending output, then close every port, lane and file."""
+        """Flush the pending output, then close every port, peer link and file."""
         self._flush()
         self._stopped = True
         if self._ticker is not None:
@@ -213,7 +213,7 @@ class Shell:
     # Events and instructions -------------------------------------------------------------------------------------
 
     def dispatch(self, event: Event, decoding_ns: int = 0) -> None:
-        """Pass one event to the state machine, execute its instructions, and schedule a Drained event.
+        """Pass one event to the state machine, execute its instructions, and schedule the end-of-input event (Drained).
 
         Args:
             decoding_ns: The time spent decoding the event, for the metrics.
@@ -233,7 +233,7 @@ class Shell:
         self._drain_soon()
 
     def _dispatch_of_client(self, event: Event) -> None:
-        """Dispatch a client socket's event, and then a tick if one is overdue.
+        """Pass a client socket's event to the state machine, followed by a timer tick if one is overdue.
 
         uvloop runs no timers for seconds while thousands of sockets are readable. Without ticks there are no
         heartbeats, and the coordinator would declare this process dead.
@@ -264,7 +264,7 @@ class Shell:
             self.measures.worked(perf_counter_ns() - began_ns)
 
     def _rest(self) -> None:
-        """Schedule the next Drained after a pause: this turn's duration plus the recent time spent waiting for a core.
+        """Pause background work for as long as its last step took, plus the recent time spent waiting for a core.
 
         Background work thus runs at half speed on an idle host, and yields to the data path on a busy one.
         """

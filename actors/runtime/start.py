@@ -1,4 +1,4 @@
-"""Starts the coordinator or a slice on the running loop: opens its ports, creates its state machine, and connects it.
+"""Starts the coordinator or a broker process (slice): opens its ports, creates its state machine, and connects it.
 
 This module does not use Ray. The caller supplies the supervisor that starts and stops processes.
 """
@@ -58,7 +58,7 @@ SLOTS = 2047
 
 
 class Clocked:
-    """Sends the coordinator a Tick before each event, so that it measures durations to the millisecond.
+    """Gives the coordinator the current time before each event, so that it measures durations to the millisecond.
 
     The clock is frozen while the disk is full. The coordinator's instructions are held back then, and it would
     otherwise replace healthy slices for not replying.
@@ -71,7 +71,7 @@ class Clocked:
         self.is_disk_full = False
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Return the instructions for the current time, followed by those for the event."""
+        """Pass the current time and then the event to the coordinator, and return its instructions for both."""
         if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
             self._measures.report({}, event.now_ms)  # the report is not sent anywhere; the exporter reads the totals
         if isinstance(event, DiskFull):
@@ -100,7 +100,7 @@ async def start_coordinator(
     config: Config | None = None,
     more: Callable[[], Iterator[Series]] = lambda: iter(()),
 ) -> tuple[Shell, tuple[str, int]]:
-    """Start the coordinator's state machine, and return its shell and the address that slices dial.
+    """Start the coordinator's state machine, and return its I/O driver and the address that broker processes dial.
 
     Args:
         port: The lane port, or 0 for any free port. A successor reuses its predecessor's port, which slices redial.
@@ -168,7 +168,7 @@ async def start_role(
     failed: Callable[[BaseException], None],
     client_address: str = "",
 ) -> tuple[Shell, Role, str]:
-    """Start a slice: open its ports, restore its slot's data from disk, and join the cluster.
+    """Start a broker process (slice): open its ports, restore its saved data from disk, and join the cluster.
 
     Args:
         host: The address at which other slices reach this one.
@@ -246,7 +246,7 @@ def _named_host(bound: str, lane_host: str) -> str:
 
 
 def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
-    """Return the address to bind for clients. `known` is an earlier incarnation's `host:port`, or ""."""
+    """Return the address to bind for clients. `known` is this process's `host:port` before a restart, or ""."""
     configured = config.client_port
     if known:
         host, _, port = known.partition(" ")[0].rpartition(":")
@@ -281,7 +281,7 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
 
 
 def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
-    """Attach the slice's file writer, if it needs one, and return the event that restores its saved state."""
+    """Attach this process's file writer, if its layer has one, and return the event that restores its saved state."""
     if peer.layer == CONNECTION_POINT:
         return _open_sessions(shell, peer.slot, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:
@@ -290,7 +290,7 @@ def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secr
 
 
 def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
-    """Attach a connection point's session store, and return the durable sessions and valid publications in it.
+    """Attach a connection point's session store, and return the durable sessions and retained publications in it.
 
     The file is created on the first write. Raises StoreError if an existing file cannot be read.
     """
@@ -310,7 +310,7 @@ def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
 
 
 def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
-    """Attach an exit point's output writer, and return the last sequence written for each publisher.
+    """Attach an exit point's writer of matched publications, and return each publisher's last written sequence number.
 
     Raises OutputError or OSError if the output cannot be opened.
     """

@@ -1,4 +1,4 @@
-"""The TCP protocol of a lane: a handshake, followed by the frames of `cluster.wire.lane`.
+"""The TCP protocol between two cluster processes: a handshake, followed by the frames of `cluster.wire.lane`.
 
 Each frame is a little-endian uint32 length and a body. The first four frames are the handshake, in which both ends
 prove that they know the cluster's secret without sending it:
@@ -42,12 +42,12 @@ class Identity(NamedTuple):
 
     @property
     def peer(self) -> Peer:
-        """The layer and slot, without the incarnation."""
+        """The process's layer and its number in that layer (slot), without the restart number (incarnation)."""
         return Peer(self.layer, self.slot)
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True):
-    """The first handshake message, naming the dialler and its target. Target incarnation 0 accepts any."""
+    """The first handshake message, naming the dialling process and its target. Restart number 0 matches any."""
 
     layer: str
     slot: int
@@ -59,7 +59,7 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Challenge(msgspec.Struct, array_like=True, frozen=True):
-    """The listener's proof of the secret, and the nonce for the dialler's proof."""
+    """The second handshake message: the listener's proof that it knows the cluster secret, and a nonce."""
 
     incarnation: int
     nonce: bytes
@@ -67,14 +67,14 @@ class Challenge(msgspec.Struct, array_like=True, frozen=True):
 
 
 class CallerProof(msgspec.Struct, array_like=True, frozen=True):
-    """The dialler's proof of the secret, and the last lane sequence that it has received."""
+    """The third handshake message: the dialler's proof of the cluster secret, and its last received sequence number."""
 
     proof: bytes
     received: int
 
 
 class LaneReady(msgspec.Struct, array_like=True, frozen=True):
-    """The last handshake message, with the last lane sequence that the listener has received."""
+    """The last handshake message, with the sequence number of the last message that the listener has received."""
 
     received: int
 
@@ -97,7 +97,7 @@ def framed(body: bytes) -> bytes:
 
 
 class LaneProtocol(Pausable, asyncio.Protocol):
-    """Either end of one TCP connection of a lane.
+    """Either end of the TCP connection that carries a link (lane) between two cluster processes.
 
     Args:
         target: The peer to dial, or None for the listening end.
@@ -142,7 +142,7 @@ class LaneProtocol(Pausable, asyncio.Protocol):
             transport.write(framed(_encode(Call(*self._own, *self._target, self._nonce))))
 
     def data_received(self, data: bytes) -> None:
-        """Advance the handshake, and forward the complete lane frames."""
+        """Advance the handshake, and pass the complete frames that follow it to the `frames` callback."""
         try:
             bodies = self._reader.feed(data)
             while bodies and not self._open:
@@ -171,7 +171,7 @@ class LaneProtocol(Pausable, asyncio.Protocol):
             self._transport.close()
 
     def write(self, pieces: list[bytes]) -> None:
-        """Write the frames returned by `Lane.poll`."""
+        """Write encoded frames, as returned by `Lane.poll`, to the peer's socket."""
         assert self._transport is not None, "written before the connection"
         # Copying into one buffer is cheap, and many small writes take twice as long.
         self._transport.write(b"".join(pieces))

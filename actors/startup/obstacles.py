@@ -27,11 +27,11 @@ from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 
 DYING_S, ENDING_S = 15.0, 2.0
-"""How long to wait for a killed cluster's processes to exit, if it left a run file and if it did not."""
+"""How long to wait for a killed cluster's processes to exit: if its `run.json` is still there, and if it is not."""
 WORKER, RAYLET = "ray::", "raylet"
 """The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3
-"""How long to wait for a port with an unknown holder. An exiting process no longer lists its open files."""
+"""How long to wait for a busy port whose owner cannot be found, as happens while that process is exiting."""
 POLL_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
 SHOWN = 60  # characters of a command line shown in errors

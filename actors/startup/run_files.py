@@ -31,7 +31,7 @@ class RunFile(msgspec.Struct):
 
     name: str
     pid: int
-    """The launcher's process, such as `kittiwake up`."""
+    """The pid of the process that launched the cluster, such as `kittiwake up`."""
     host: str
     port: int
     secret: str
@@ -46,7 +46,7 @@ class RunFile(msgspec.Struct):
 
 
 class Running(NamedTuple):
-    """A cluster that runs on this machine. `config` holds the defaults if the run file has no settings."""
+    """A cluster that runs on this machine. `config` holds the defaults if its `run.json` has no settings."""
 
     run: RunFile
     config: Config
@@ -60,13 +60,13 @@ def run_path(config: Config) -> Path:
 
 
 def links() -> Path:
-    """Return the folder of links to the run files of this user's clusters."""
+    """Return the folder that holds a link to the `run.json` of each of this user's running clusters."""
     state = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
     return Path(state).expanduser() / "kittiwake" / "running"
 
 
 def write_run_file(config: Config, run: RunFile) -> None:
-    """Write the run file atomically, and link to it from the per-user folder."""
+    """Write the cluster's `run.json` atomically, and link to it from the folder that lists this user's clusters."""
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = run_path(config).absolute()
     _write(path, msgspec.structs.replace(run, started=started_at(run.pid), settings=msgspec.to_builtins(config)))
@@ -91,7 +91,7 @@ def mark_ending(config: Config) -> None:
 
 
 def remove_run_file(config: Config) -> None:
-    """Remove the run file if this process wrote it. A failed start must not remove another cluster's file."""
+    """Remove `run.json` if this process wrote it. A failed start must not remove another cluster's file."""
     path = run_path(config).absolute()
     with contextlib.suppress(KittiwakeError):
         if read_run_file(config).pid == os.getpid():
@@ -101,7 +101,7 @@ def remove_run_file(config: Config) -> None:
 
 
 def read_run_file(config: Config) -> RunFile:
-    """Read the run file of the cluster with this configuration. Raises KittiwakeError if it is missing or corrupt."""
+    """Read the `run.json` of the cluster with this configuration. Raises KittiwakeError if missing or corrupt."""
     path = run_path(config)
     try:
         return msgspec.json.decode(path.read_bytes(), type=RunFile)
@@ -128,7 +128,7 @@ def running() -> list[Running]:
 
 
 def running_at(directory: Path) -> Running | None:
-    """Return the cluster running in this data directory, even if it has no link, or None."""
+    """Return the cluster running in this data directory, or None. It need not be in the user's list of clusters."""
     with contextlib.suppress(OSError, msgspec.DecodeError):
         run = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile)
         one = Running(run, _settings_of(run, directory))
@@ -138,7 +138,7 @@ def running_at(directory: Path) -> Running | None:
 
 
 def is_up(cluster: Running) -> bool:
-    """Return whether the cluster that wrote a run file is still running.
+    """Return whether the cluster that wrote this `run.json` is still running.
 
     A cluster normally stops with its launcher. On an external Ray cluster it can outlive the launcher, and counts as
     running if its coordinator accepts a connection.
@@ -155,7 +155,7 @@ def is_up(cluster: Running) -> bool:
 
 
 def is_process(run: RunFile) -> bool:
-    """Return whether the process that wrote a run file is still running, allowing for pid reuse."""
+    """Return whether the process that wrote this `run.json` is still running, allowing for pid reuse."""
     started = started_at(run.pid)
     return started is not None and run.started in (None, started)
 
@@ -179,7 +179,7 @@ def _write(path: Path, run: RunFile) -> None:
 
 
 def _settings_of(run: RunFile, directory: Path) -> Config:
-    """Return the configuration in a run file, or the defaults if it is missing or from an incompatible version."""
+    """Return the configuration in a `run.json`, or the defaults if it is missing or from an incompatible version."""
     config = load_config(None)
     if run.settings is not None:
         with contextlib.suppress(ConfigError):

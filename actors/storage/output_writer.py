@@ -1,4 +1,4 @@
-"""Writes an exit point's matched output. Appends run on the event loop, and slow work runs in two threads.
+"""Writes an exit point's log of matched publications. Appends run on the event loop, and slow work in two threads.
 
     sync   on request, one fdatasync covers all appends so far and is followed by a Stored event (group commit)
     seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
@@ -50,15 +50,15 @@ from cluster.output.write_ahead import read_marks
 
 STEP_S = 0.2
 TIDY_S = 5.0
-"""Interval between compaction and retention passes while nothing is being sealed."""
+"""Interval between compaction and retention passes while no write-ahead file is being converted to Parquet."""
 FULL_S = 1.0
-"""Delay before sealing is retried on a full disk."""
+"""Delay before retrying to convert a write-ahead file to Parquet (sealing) on a full disk."""
 
 log = logging.getLogger("kittiwake")
 
 
 def output_places(config: Config) -> tuple[Disk, LocalDisk]:
-    """Return the storage locations of the segments and of the write-ahead files. For a local path they are the same.
+    """Return where the Parquet segments and the write-ahead files are stored. For a local path they are the same.
 
     Raises:
         OutputError: The location cannot be opened.
@@ -86,7 +86,7 @@ def tidy_settings(config: Config) -> TidySettings:
 
 
 def join_output(config: Config) -> ExitStack:
-    """Take a shared lock that stops readers from sealing the output, until the returned stack is closed.
+    """Take a shared lock that stops readers from converting write-ahead files to Parquet, until the result is closed.
 
     Each exit point holds this lock too. The launcher's lock covers the gap between one exit point's death and the start
     of its replacement. Raises OutputError if the lock cannot be taken.
@@ -101,7 +101,7 @@ def join_output(config: Config) -> ExitStack:
 
 
 def seal_output(config: Config, wait_s: float) -> None:
-    """Seal the rows left by exit points that were killed or timed out, waiting up to `wait_s` for them to exit."""
+    """Convert to Parquet the write-ahead files of killed or hung exit points, waiting up to `wait_s` for their exit."""
     done = seal_ended(*output_places(config), wait_s)
     if done.running:
         log.warning("matched output: a process of the cluster still runs, so what is left is not sealed")
@@ -110,7 +110,7 @@ def seal_output(config: Config, wait_s: float) -> None:
 
 
 class OutputWriter:
-    """Writes the matched output of one exit point.
+    """Writes one exit point's log of publications and the subscriptions that they matched.
 
     Args:
         emit: Receives events for the state machine. Called from any thread.
@@ -126,7 +126,7 @@ class OutputWriter:
         emit: Callable[[Event], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Take over the slot's log. Raises OutputError or OSError."""
+        """Take over the log of the exit point with this number (slot). Raises OutputError or OSError."""
         self._config = config.output
         self._claim = claim
         self._emit = emit
@@ -166,7 +166,7 @@ class OutputWriter:
             thread.start()
 
     def marks(self) -> OutputMarks:
-        """Return the last sequence written for each publisher, across the logs of all slots."""
+        """Return the last sequence number written for each publisher, across the logs of all exit points."""
         return OutputMarks(read_marks(self._local, self._disk))
 
     # On the event loop -------------------------------------------------------------------------------------------
@@ -216,7 +216,7 @@ class OutputWriter:
             self._wake_sync.set()
 
     def close(self) -> None:
-        """Seal the remaining rows, stop the threads and release the files."""
+        """Convert the remaining write-ahead rows to Parquet, stop the threads and release the files."""
         self.flush()
         self._stopping = True
         self._wake_sync.set()

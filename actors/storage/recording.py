@@ -1,4 +1,4 @@
-"""Records the autoscaler's signals in a size-limited folder of Parquet files, and reads them back.
+"""Records the autoscaler's input metrics (signals) in a size-limited folder of Parquet files, and reads them back.
 
 A Parquet file is readable only once its footer is written, so the recorder writes many small, immutable files, each
 atomically. A crash loses at most `rotate_s` of signals. The oldest files are deleted when the total exceeds
@@ -34,7 +34,7 @@ PREFIX: Final = "signals-"
 
 
 class Recorder:
-    """Records signals in a folder, which it creates if needed. `add` and `close` raise OSError."""
+    """Records the autoscaler's input metrics in a folder, created if needed. `add` and `close` raise OSError."""
 
     def __init__(self, folder: Path | str, *, rotate_s: float = ROTATE_S, bytes_max: int = BYTES_MAX) -> None:
         self.folder = Path(folder)
@@ -46,7 +46,7 @@ class Recorder:
         self._clock: SteadyClock | None = None
 
     def add(self, at_s: float, signals: Signals) -> None:
-        """Buffer one interval's signals, unless its time is implausible or repeated, and write a file if one is due."""
+        """Buffer one interval's metrics, unless its time is implausible or repeated, and write a file if one is due."""
         if self._clock is None:
             self._clock = SteadyClock(at_s - signals.interval_s)
         if self._clock.read(at_s, signals.interval_s) != at_s:
@@ -117,7 +117,7 @@ class Recording:
                 raise RecordingError(f"{file} cannot be read: {error}") from error
 
     def __iter__(self) -> Iterator[tuple[float, Signals]]:
-        """Yield (Unix seconds, signals) for each interval, in time order.
+        """Yield (Unix seconds, load metrics) for each recorded interval, in time order.
 
         If the clock was set back between two files, the overlapping intervals of the later file are skipped.
         """

@@ -52,7 +52,7 @@ from cluster.connection_point.journal import (
 from cluster.messages import Store
 
 FORMAT = 2
-"""The file's user_version. Format 1 may lack tables, which opening creates, and trailing fields that have defaults."""
+"""The file format version (SQLite's user_version). Version 1 may lack tables and trailing fields; both get defaults."""
 TOOK_KEPT = 200_000
 """Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
 
@@ -96,12 +96,12 @@ def sessions_path(directory: Path, slot: int) -> Path:
 
 
 def dead_letters_path(directory: Path, slot: int) -> Path:
-    """Return the path of a slot's dead-letter file."""
+    """Return the path of the dead-letter file of the connection point with this number (slot)."""
     return directory / f"dead-letters-{slot}.jsonl"
 
 
 def delete_sessions(directory: Path) -> None:
-    """Delete the session databases of all slots, but not the dead letters. The connection points must be stopped."""
+    """Delete the session databases of all connection points, which must be stopped. Dead letters are kept."""
     for path in directory.glob("sessions-*.db*"):
         path.unlink(missing_ok=True)
 

@@ -17,7 +17,7 @@ from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 
 FORMAT = 2
-"""The file's user_version. Format 1 lacks the trailing fields of the state, which then take their defaults.
+"""The file format version (SQLite's user_version). Version 1 lacks trailing state fields, which take their defaults.
 
 This file is opened before any other. Raise its number together with that of any other stored format, so that an older
 version refuses the data directory before it changes anything.
@@ -78,7 +78,7 @@ class CoordinatorStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def write(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Atomically replace the state and save one (number, document) history entry. Raises StoreError."""
+        """Atomically replace the state and save a (number, document) scaling history entry. Raises StoreError."""
         try:
             with transaction(self._database):
                 self._database.execute("INSERT OR REPLACE INTO memory VALUES (0, ?)", (memory,))
@@ -97,20 +97,20 @@ class CoordinatorStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def last_incarnation(self) -> tuple[int, int]:
-        """Return the number and port of the coordinator's last incarnation, or (0, 0) if there was none."""
+        """Return the restart number (incarnation) and port of the previous coordinator, or (0, 0) if there was none."""
         row = self._execute("SELECT number, port FROM lives ORDER BY number DESC LIMIT 1")
         return (0, 0) if row is None else (int(row[0]), int(row[1]))
 
     def begin_incarnation(self, number: int, port: int) -> None:
-        """Durably record a new incarnation of the coordinator and its port. Raises StoreError."""
+        """Durably record a starting coordinator's restart number (incarnation) and port. Raises StoreError."""
         self._execute("INSERT INTO lives VALUES (?, ?)", number, port)
 
     def call(self, process: str, actor: str) -> None:
-        """Durably record a slice's actor name, which differs if the slice was a spare. Raises StoreError."""
+        """Durably record the Ray actor name of a broker process that began as a spare process. Raises StoreError."""
         self._execute("INSERT OR REPLACE INTO names VALUES (?, ?)", process, actor)
 
     def called(self, process: str) -> str | None:
-        """Return the actor name recorded for a slice, or None if it has the default name. Raises StoreError."""
+        """Return a broker process's recorded Ray actor name, or None if it has the default one. Raises StoreError."""
         row = self._execute("SELECT actor FROM names WHERE process = ?", process)
         return None if row is None else str(row[0])
 

@@ -1,4 +1,4 @@
-"""Reads and writes the users file on the launcher's machine, and sends its content to the coordinator.
+"""Reads and writes the users file on the machine that launched the cluster, and sends it to the coordinator.
 
 A process locks the file's folder while it edits or sends the file. Concurrent commands therefore lose no changes, and
 the coordinator never receives an older version after a newer one.
@@ -37,7 +37,7 @@ Stamp = tuple[int, int, int] | None
 
 
 class UsersReader:
-    """Reads the users file. If a referenced file is damaged, its last valid content is used instead."""
+    """Reads the users file. If a file that it refers to is damaged, that file's last valid content is used instead."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -69,7 +69,7 @@ class UsersReader:
         return document
 
     def save(self) -> None:
-        """Save the last valid contents of the referenced files for other processes. The caller must hold the lock."""
+        """Save the last valid contents of the files that the users file refers to. The caller must hold its lock."""
         try:
             if self._last_good != self._stored():
                 write_users(self._copy, msgspec.json.encode(self._last_good).decode())

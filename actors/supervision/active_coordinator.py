@@ -1,4 +1,4 @@
-"""The active coordinator, which runs in the process that holds the lock (`succession.py`).
+"""The active coordinator, which runs in the process that holds the leader election lock (`succession.py`).
 
 The standby also imports this module in advance, so that a takeover has nothing left to load.
 """
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 GOODBYE_S = 1.0
 """How long to wait for connection points to acknowledge the shutdown notice."""
 PORT_S = 1.0
-"""How long to wait for the previous incarnation's lane port to become free."""
+"""How long to wait for the previous coordinator's port for broker processes to become free."""
 SERVING_S = 0.2
 """Interval between checks whether the cluster is serving."""
 METRICS_PORT_S = 0.2
@@ -45,7 +45,7 @@ METRICS_PORT_S = 0.2
 
 
 class ActiveCoordinator:
-    """Runs the coordinator's state machine, the supervisor, the spares, the standby and the autoscaler.
+    """Runs the coordinator's state machine and autoscaler, and supervises the broker, spare and standby processes.
 
     Args:
         config: `settings` as JSON, to pass to slices.
@@ -78,7 +78,7 @@ class ActiveCoordinator:
         self._keeping: asyncio.Task[None] | None = None
 
     async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
-        """Open the lane port, start the slices or adopt the running ones, and return the port's address.
+        """Listen for broker processes, start them or adopt the running ones, and return the listening address.
 
         Args:
             fresh: Discard the state of an earlier cluster.
@@ -135,14 +135,14 @@ class ActiveCoordinator:
         return store
 
     def _make_process(self, name: str) -> Any:
-        """Create an actor that can become a slice. Blocking."""
+        """Create a Ray actor that can become a broker process of any layer. Blocking."""
         writes_output = self._settings.output.path is not None
         return ray.remote(RoleActor).options(**actor_options(name, self._settings, self._own)).remote(writes_output)
 
     def _make_supervisor(
         self, store: CoordinatorStore, incarnation: int, shell: Shell, address: tuple[str, int]
     ) -> RaySupervisor:
-        """Record this process and its address as the active coordinator, and return the supervisor for its slices."""
+        """Record this process as the active coordinator, and return the supervisor for the broker processes."""
 
         async def start(actor: Any, peer: Peer, number: int, client_address: str) -> None:
             identity = (peer.layer, peer.slot, number)
@@ -165,7 +165,7 @@ class ActiveCoordinator:
         )
 
     async def _keep(self, standby: Standby) -> None:
-        """Maintain a standby, starting only once the cluster is serving so as not to slow down its startup."""
+        """Keep a standby coordinator running. It starts only once the cluster is serving, so as not to slow startup."""
         while self._machine.state is not State.SERVING:
             await asyncio.sleep(SERVING_S)
         await standby.run()
@@ -176,7 +176,7 @@ class ActiveCoordinator:
         self._machine.process = known if pid is None else {**known, "standby_pid": pid}
 
     def _free_slices(self) -> int | None:
-        """Return how many more slices fit on an external Ray cluster, or None for a private Ray. Blocking.
+        """Return how many more broker processes fit on an external Ray cluster, or None if Ray is our own. Blocking.
 
         Spares count as available. Free CPUs are summed over all nodes, so fragmentation can make this an overestimate.
         """
@@ -187,7 +187,7 @@ class ActiveCoordinator:
         return len(self._spares) + int(free / self._settings.ray.cpus_per_role + 1e-6)
 
     def _cores(self) -> dict[str, float]:
-        """Return the number of cores of each Ray node by address, or of this machine for a private Ray. Blocking."""
+        """Return the core count of each Ray node by address, or of this machine if we started Ray. Blocking."""
         if self._own:
             return {self._host or node_address(): float(available_cores())}
         return cores_of_nodes()
@@ -201,7 +201,7 @@ class ActiveCoordinator:
         return self._supervisor.failures
 
     async def end(self) -> None:
-        """Let the connection points send Bye to their clients, then stop all slices and spares."""
+        """Let the connection points notify their clients of the shutdown, then stop all broker and spare processes."""
         if self._keeping is not None:
             self._keeping.cancel()
             with contextlib.suppress(asyncio.CancelledError):

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 RETRY_S = 10.0
 MEMORY = "autoscaler.json"
 SIGNALS = "signals"
-"""The folder of recorded signals, in the data directory."""
+"""The folder, in the data directory, where the load metrics that the autoscaler sees are recorded."""
 SHOWN = 1
 
 log = logging.getLogger("kittiwake")
@@ -248,7 +248,7 @@ class Autoscaling:
 
 
 def delete_autoscaler_state(directory: Path) -> None:
-    """Delete the autoscaler's saved state, such as its mode and pause. Recorded signals are kept."""
+    """Delete the autoscaler's saved state, such as its mode and whether it is paused. Recorded metrics are kept."""
     (directory / MEMORY).unlink(missing_ok=True)
 
 

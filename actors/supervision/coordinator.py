@@ -38,7 +38,7 @@ RESUME_S = 1.0
 LOAD_AFTER_S = 1.0
 """Delay before a standby loads its modules, to leave the CPU to the coordinator that has just taken over."""
 TAKE_S = 2.0
-"""How long a starting cluster waits for the previous cluster to release the lock."""
+"""How long a starting cluster waits for the previous cluster to release the coordinator's lock file."""
 
 log = logging.getLogger("kittiwake")
 
@@ -83,7 +83,7 @@ class CoordinatorActor:
             threading.Thread(target=_have_resumed, args=(actor,), daemon=True).start()
 
     async def start(self, fresh: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
-        """Start the cluster as its first coordinator, and return the lane port's address.
+        """Start the cluster as its first coordinator, and return the address that broker processes dial.
 
         Args:
             fresh: Discard an earlier cluster's state instead of restoring its view and sizes.
@@ -125,7 +125,7 @@ class CoordinatorActor:
             leave(error)
 
     async def _may_follow(self) -> bool:
-        """Return whether this process may take over, which depends on whether it shares a node with the lock holder."""
+        """Return whether this process may take over as coordinator, judging by the node on which the last one ran."""
         if self._settings.ray.spares == 0:
             return True  # there is no standby to compete with
         last = self._succession.node()
@@ -163,7 +163,7 @@ class CoordinatorActor:
         return Standby(other_name(_name()), ray.get_actor, make, ray.kill, on_change)
 
     async def stands_by(self) -> int:
-        """Return this process's pid once it is ready to take over, or 0 if it cannot take over from its node."""
+        """Return this standby's pid once it is ready to take over, or 0 if it is on the wrong node to do so."""
         await self._waits.wait()
         return 0 if self._useless else os.getpid()
 

@@ -1,4 +1,4 @@
-"""Ray options, process setup and node queries shared by the coordinator and slice actors."""
+"""Ray options, process setup and node queries shared by the coordinator and the broker processes."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _keep_heap() -> None:
 
 
 def _take_normal_priority() -> None:
-    """Undo Ray's default of nice 15 for workers, because a slice starved of CPU would be declared dead."""
+    """Undo Ray's default of nice 15 for workers, because a broker process starved of CPU would be declared dead."""
     nice = os.getpriority(os.PRIO_PROCESS, 0)
     if nice <= 0:
         return
@@ -94,7 +94,7 @@ def _take_normal_priority() -> None:
 
 
 def leave(error: BaseException) -> None:
-    """Exit the process immediately. The shell has already logged the error."""
+    """Exit the process immediately after a fatal error, which the caller has already logged."""
     del error
     sys.stderr.flush()
     os._exit(FAILED_EXIT)

@@ -1,4 +1,4 @@
-"""The Ray actor of a slice: one process that runs one state machine. Ray carries only control calls; data uses lanes.
+"""The Ray actor of a broker process (slice). Ray carries only control calls; data travels over direct TCP links.
 
 If the state machine raises an exception, the process exits immediately, so that it never replies from an inconsistent
 state. The coordinator detects the closed lane.
@@ -40,7 +40,7 @@ def _load_output() -> None:
 
 
 class RoleActor:
-    """The process of a slice of any layer. `writes` is true if the matched output is enabled."""
+    """A broker process (slice) of any layer. `writes` is true if matched publications are logged to disk."""
 
     def __init__(self, writes: bool = False) -> None:
         self._layer: str | None = None  # set by `start`
@@ -62,7 +62,7 @@ class RoleActor:
         host: str | None,
         client_address: str,
     ) -> None:
-        """Become a slice: open the ports and join the cluster."""
+        """Turn this idle process into a broker process of the given layer: open the ports and join the cluster."""
         assert self._layer is None, f"it is a slice already, of layer {self._layer}"
         self._layer = layer
         settings = config_from(msgspec.json.decode(config))
@@ -82,11 +82,11 @@ class RoleActor:
         )
 
     async def free(self) -> bool:
-        """Return whether this process is still a spare."""
+        """Return whether this process is still an idle spare, not yet assigned to a layer."""
         return self._layer is None
 
     async def begin(self) -> None:
-        """Preload only the modules common to all layers, for a process that is about to become a slice."""
+        """Preload only the modules common to all layers, for a process that is about to be assigned to one."""
         await asyncio.to_thread(_load_shell)
 
     async def warm(self) -> None:
@@ -107,11 +107,11 @@ class RoleActor:
         return time.process_time()
 
     async def last(self) -> None:
-        """Block until the slice is stopped. Callers detect this process's death by the call failing."""
+        """Block until this broker process is stopped. Callers detect its death by the call failing."""
         await self._stopped.wait()
 
     async def stop(self) -> None:
-        """Close every port and lane."""
+        """Close every port, and every link to a peer process."""
         if self._shell is not None:
             await self._shell.stop()
         self._stopped.set()

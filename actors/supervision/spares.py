@@ -1,4 +1,4 @@
-"""A pool of preloaded processes (spares), so that a failed slice is replaced quickly.
+"""A pool of idle, preloaded processes (spares), so that a failed broker process is replaced quickly.
 
 A warm spare has loaded the modules of all layers and the compiled matching code, and only has to open its ports and
 join. If no spare is warm, one that is still loading is used, since it is ready sooner than a new process. The pool is
@@ -18,12 +18,12 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 REFILL_S = 0.5
-"""Interval between checks whether the recovery or scaling operation that used a spare has finished."""
+"""Interval between checks whether the recovery or scaling that used a spare process is over, so as to replace it."""
 CALM_S = 30.0
-"""Maximum delay before refilling the pool, even if the recovery or scaling operation is still running."""
+"""Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0
 AT_ONCE = 2
-"""Maximum number of spares starting at once. Each needs about one second of CPU time."""
+"""Maximum number of spare processes starting at once. Each needs about one second of CPU time."""
 PREFIX = "spare-"
 
 log = logging.getLogger("kittiwake")
@@ -36,7 +36,7 @@ class _Spare:
 
 
 class Spares:
-    """Maintains a pool of `count` spares.
+    """Maintains a pool of `count` idle, preloaded processes (spares) for recovery and scaling.
 
     Args:
         incarnation: The coordinator's incarnation, used in the actor names.
@@ -72,7 +72,7 @@ class Spares:
         return len(self._spares)
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
-        """Fill the pool, adopting unused initial processes and the previous coordinator's spares in `found`.
+        """Fill the pool of spare processes, reusing any left over from startup or from the last coordinator (`found`).
 
         Surplus processes are killed.
         """
@@ -136,7 +136,7 @@ class Spares:
             self._timers.add(timer)
 
     def _fill(self) -> None:
-        """Start the missing spares, at most AT_ONCE at a time."""
+        """Start spare processes until the pool is full, at most AT_ONCE at a time."""
         starting = self._expected + sum(not spare.warm for spare in self._spares.values())
         missing = self._count - self._expected - len(self._spares)
         for _ in range(0 if self._closed else min(missing, AT_ONCE - starting)):
@@ -170,7 +170,7 @@ class Spares:
             self._fill()
 
     async def _keep(self, name: str, actor: Any) -> None:
-        """Keep a spare in the pool until it is taken or dies."""
+        """Keep a spare process in the pool until it is taken or dies."""
         spare = self._spares[name] = _Spare(actor)
         try:
             await call(actor.warm)

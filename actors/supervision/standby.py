@@ -1,4 +1,4 @@
-"""Keeps a standby coordinator process running, preloaded and waiting for the lock (`succession.py`).
+"""Keeps a standby coordinator running, preloaded and waiting for the leader election lock (`succession.py`).
 
 Both coordinators are detached actors that differ only in name, and Ray restarts either if it dies. The lock alone
 decides which is active, so they swap roles each time the active one dies.
@@ -18,7 +18,7 @@ from cluster.messages import COORDINATOR
 NAMES = (COORDINATOR, f"{COORDINATOR}-2")
 """The names of the two coordinator actors. The launcher creates the first."""
 PAUSE_S = 1.0
-"""Delay before finding or creating a standby, to leave the CPU to a new coordinator and its slices."""
+"""Delay before finding or creating a standby coordinator, to leave the CPU to the processes that just started."""
 
 log = logging.getLogger("kittiwake")
 

@@ -27,7 +27,7 @@ from pathlib import Path
 from actors.storage.locks import UNSUPPORTED
 
 POLL_S = 0.025
-"""Interval between attempts to acquire the lock. An attempt costs 10 µs, and a takeover takes about 250 ms."""
+"""Interval between attempts to acquire the leader lock. An attempt costs 10 µs, and a takeover about 250 ms."""
 LOCK_FILE = "coordinator.lock"
 
 log = logging.getLogger("kittiwake")
@@ -37,11 +37,11 @@ class Where(Enum):
     """The location of the last coordinator relative to this process, which decides whether it may take over."""
 
     HERE = "here"
-    """On the same node, so the lock decides."""
+    """The last coordinator ran on this node, so whoever gets the lock file takes over."""
     ELSEWHERE = "elsewhere"
-    """On another live node, so holding the lock here proves nothing."""
+    """The last coordinator ran on another live node. File locks do not span nodes, so this process cannot take over."""
     LOST = "lost"
-    """On a dead node. Ray has restarted this process as its replacement."""
+    """The last coordinator's node is dead. Ray has restarted this process as its replacement."""
 
 
 def where(last: str, own: str, alive: Collection[str]) -> Where:
@@ -65,7 +65,7 @@ class Succession:
     # The run marker ------------------------------------------------------------------------------------------------
 
     def node(self) -> str | None:
-        """Return the node of this run's last coordinator, or None if the run has not started or has stopped."""
+        """Return the node of the most recent coordinator, or None if this cluster has not started or has stopped."""
         try:
             run, _, node = self._alive_path.read_text().partition(" ")
         except OSError:
@@ -73,13 +73,13 @@ class Succession:
         return node if run == self._run else None
 
     def begin(self, node: str) -> None:
-        """Record that this run is active, with its coordinator on the given node."""
+        """Record on disk that the cluster is running, with its coordinator on the given node."""
         aside = self._alive_path.with_suffix(".new")
         aside.write_text(f"{self._run} {node}")
         aside.replace(self._alive_path)
 
     def end(self) -> None:
-        """Record that the run is over, so that no process takes over."""
+        """Record that the cluster has stopped, so that no standby coordinator takes over."""
         self._alive_path.unlink(missing_ok=True)
 
     # The lock ------------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Starts and stops slices as Ray actors on behalf of the coordinator, and persists the coordinator's state.
+"""Starts and stops broker processes (slices) as Ray actors for the coordinator, and persists its state.
 
 Actors are detached and named `layer-slot-incarnation`, so they outlive their creator. Ray calls block, for a long time
 if the Ray cluster is full, so they run in threads off the coordinator's event loop.
@@ -23,14 +23,14 @@ from actors.supervision.spares import PREFIX, Spares, call
 from cluster.messages import Died, Loads, Peer, SpawnFailed
 
 STOP_S = 20.0
-"""How long a stopping actor may take to close its ports and seal its output before it is killed."""
+"""How long a stopping process may take to close its ports and finalise its output files before it is killed."""
 
 LOADING_S, LEAST_S = 5.0, 0.1
 """Interval between progress checks of a starting process, and the CPU time per interval that counts as progress."""
 
 log = logging.getLogger("kittiwake")
 deaths = logging.getLogger("kittiwake.deaths")
-"""A separate logger, because `kittiwake up` hides these lines and reports failures itself."""
+"""A separate logger for process deaths, because `kittiwake up` hides these lines and reports failures itself."""
 
 
 def actor_name(peer: Peer, incarnation: int) -> str:
@@ -38,7 +38,7 @@ def actor_name(peer: Peer, incarnation: int) -> str:
 
 
 class RaySupervisor:
-    """Implements `actors.runtime.performers.Supervisor` with Ray actors.
+    """Starts, monitors and stops the broker processes as Ray actors, and persists the coordinator's state.
 
     Args:
         make: Creates an actor with the given name. Blocking.
@@ -66,12 +66,12 @@ class RaySupervisor:
         self._ended: set[tuple[Peer, int]] = set()  # killed on purpose, so their deaths are not logged
         self._closed = False
         self.failures: list[str] = []
-        """Messages about the slices that failed to start or died, oldest first."""
+        """Messages about the broker processes that failed to start or died, oldest first."""
         self.loaded = 0
         """A counter that increases whenever a starting process makes progress."""
 
     def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
-        """Start a slice in the background, using a spare if one is available."""
+        """Start a broker process in the background, using a preloaded spare process if one is available."""
         if not self._closed:
             name = actor_name(peer, incarnation)
             spare = self._take_spare(name)
@@ -80,7 +80,7 @@ class RaySupervisor:
             self._run(self._begin(peer, incarnation, client_address, making))
 
     def _take_spare(self, name: str) -> Any | None:
-        """Take a spare and record it under this slice name. Return None if a new process must be started."""
+        """Take a spare process and record which broker process it becomes. Return None if a new one must be started."""
         spare = self._spares.take()
         if spare is None:
             return None
@@ -95,11 +95,11 @@ class RaySupervisor:
         return spare[1]
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Stop a slice gracefully in the background."""
+        """Stop a broker process gracefully in the background."""
         self._run(self._end(peer, incarnation))
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        """Kill a slice that was declared dead. It may be hung, and so unable to handle a stop request."""
+        """Kill a broker process that was declared dead. It may be hung, and so unable to handle a stop request."""
         here = host == self._host
         if not here or _is_role(pid):  # otherwise it has already died, which `_watch` reports
             log.warning("%s is taken for dead: process %d on %s is ended", peer, pid, host)
@@ -110,20 +110,20 @@ class RaySupervisor:
         self._run(self._end(peer, incarnation, patient=False))
 
     def watch(self, peer: Peer, incarnation: int) -> None:
-        """Monitor a slice that an earlier coordinator started, and report its death."""
+        """Monitor a broker process that an earlier coordinator started, and report its death."""
         self._run(self._watch(peer, incarnation, self._found(peer, incarnation)))
 
     async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
-        """Return the previous coordinator's spares, except those that have become one of these slices."""
+        """Return the previous coordinator's spare processes, except those now in use as one of `processes`."""
         used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await asyncio.to_thread(_unused, used)
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Durably save the coordinator's state and one history entry."""
+        """Durably save the coordinator's state and one entry of the scaling history."""
         self._store.write(memory, entry)
 
     async def close(self, processes: Iterable[tuple[Peer, int]]) -> None:
-        """Stop these slices and all spares, and start no new ones."""
+        """Stop these broker processes and all spare processes, and start no new ones."""
         self._closed = True
         await self._spares.close()
         await asyncio.gather(*(self._end(peer, incarnation) for peer, incarnation in processes))
@@ -197,7 +197,7 @@ class RaySupervisor:
 
 
 def _is_role(pid: int) -> bool:
-    """Return whether this pid still belongs to a slice process, since pids are reused."""
+    """Return whether this pid still belongs to a broker process, since pids are reused."""
     try:
         return b"RoleActor" in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
