@@ -31,7 +31,7 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
-    """Yield (key to change, reason) for settings that contradict each other. See `load_config` for `guarded`."""
+    """Yield (key to change, reason) for contradictory settings. With `guarded`, also for ports exposed without TLS."""
     if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
         yield ("layers.matcher_copies", f"multiplied by layers.matchers, it gives more than {MAX_SLOTS} processes")
     port = config.client_port

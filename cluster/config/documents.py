@@ -74,7 +74,7 @@ def no_such_key(key: str, allowed: Iterable[str]) -> str:
 
 
 def _types_at(kind: Any, path: Places) -> list[Any]:
-    """Return msgspec's descriptions of the types that `kind` allows at a path."""
+    """Return msgspec's descriptions of the types that the settings class `kind` allows at a path in the document."""
     from msgspec import inspect  # only needed for errors, and slow to import
 
     def alternatives(types: Iterable[Any]) -> list[Any]:

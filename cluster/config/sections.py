@@ -23,20 +23,20 @@ if TYPE_CHECKING:
 
 MAX_SLOTS = 2047
 MAX_COPIES = 64
-"""Maximum number of copies of the matcher layer. Each adds 8 kB to a view and receives every subscription change."""
+"""Maximum replicas of the matcher layer. Each adds 8 kB to the cluster view and gets every subscription change."""
 
 Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 
 Strategy = Literal["waves", "all_at_once", "stop_swap"]
-"""How key groups move between matchers. `stop_swap` is the E-SilboPS paper's protocol, kept for comparison."""
+"""How subscriptions migrate between matchers. `stop_swap`, from the E-SilboPS paper, is kept for comparison."""
 STRATEGIES: tuple[str, ...] = get_args(Strategy)
 OFFERED_STRATEGIES = ("waves", "all_at_once")
 STOP_SWAP_STOPS = (
     "stop_swap pauses subscription changes during each view change, and publications from the switch until its end"
 )
-"""The warning shown when the `stop_swap` strategy is selected."""
+"""The warning shown for the `stop_swap` migration strategy, which pauses traffic while the cluster is resized."""
 
 DATA_FILE = "coordinator.db"
 """A file present in every data directory, used to recognise one."""
@@ -517,7 +517,7 @@ SHIPPED_OUTLINES = ("madrid", "laro")
 """Values of `web.outline` that name a bundled map instead of a file."""
 
 LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
-"""Output settings used without a configuration file, as in configs/local.yaml. A plain `Config()` has no output."""
+"""The settings for the log of matched publications when there is no configuration file, as in configs/local.yaml."""
 
 
 class Config(Settings, frozen=True):
@@ -560,7 +560,7 @@ class Config(Settings, frozen=True):
         return FilterLimits(**msgspec.structs.asdict(self.filters), name_bytes=self.client_limits.name_bytes)
 
     def definition(self, name: str) -> Definition:
-        """Parse and validate the entry `name` of `conditions`. Raises FilterError or RefusedError."""
+        """Parse and validate the named rule `name` in the `conditions` section. Raises FilterError or RefusedError."""
         from cluster.conditions.definition import read_definition  # most commands need no filter parser
 
         given = self.conditions[name]

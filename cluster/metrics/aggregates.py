@@ -1,4 +1,4 @@
-"""Rates, latencies and backlogs per slice, layer and cluster, for `kittiwake status` and `kittiwake top`.
+"""Rates, latencies and backlogs per broker process (slice), layer and cluster, for `kittiwake status` and `top`.
 
 They are computed from each slice's last two reports, using that slice's clock. The autoscaler uses `Signals` instead.
 """
@@ -13,7 +13,7 @@ from cluster.metrics.histogram import quantile
 from cluster.metrics.measures import HISTOGRAMS
 
 Pair = tuple[Report | None, Report]
-"""A slice's previous report (None if there is none) and its latest report."""
+"""The last two metric reports of a broker process: the previous one (None if there is none) and the latest."""
 
 OUTCOME_COUNTERS = {
     "accepted": "accepted",
@@ -30,7 +30,7 @@ PROCESSED_COUNTERS = {
     MATCHER: ("publications",),
     EXIT_POINT: ("released", "duplicates"),
 }
-"""For each layer, the counters whose sum is the number of publications that a slice has processed."""
+"""For each layer, the counters whose sum is the number of publications that one of its processes has handled."""
 
 
 def rate(pair: Pair, *keys: str) -> float | None:
@@ -43,7 +43,7 @@ def rate(pair: Pair, *keys: str) -> float | None:
 
 
 def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
-    """Return the (messages, bytes) queued for each slice, summed over the reports of its senders."""
+    """Return the (messages, bytes) queued for each broker process, summed over its senders' metric reports."""
     found: dict[Peer, tuple[int, int]] = {}
     for _, report in pairs.values():
         for layer, slot, messages, size in report.lanes:
@@ -53,7 +53,7 @@ def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
 
 
 def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
-    """Return the utilisation, throughput, backlog and memory of each slice. Values not known yet are None."""
+    """Return the utilisation, throughput, backlog and memory of each broker process. Unknown values are None."""
     waits = backlogs(pairs)
     found = {}
     for peer, pair in pairs.items():

@@ -20,16 +20,16 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire.columns import Column
 
 SAMPLE = 64
-"""Hits sampled per batch, at about 0.1 microseconds each."""
+"""How many matches (hits) are sampled from each batch of publications, at about 0.1 microseconds each."""
 HALF_SAMPLES = 1 << 13
-"""Samples after which all counts are halved. Small enough that scanning the counts takes about a millisecond."""
+"""The sampled matches after which all counts are halved. It is small enough to scan the counts in a millisecond."""
 SEEN_LEAST = 4
 REPORTED = 50
 MILLION = 1_000_000
 
 
 class Busiest:
-    """One matcher's sampled hit counts per subscription."""
+    """Samples one matcher's matches (hits) to estimate which subscriptions match most often."""
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
@@ -37,7 +37,7 @@ class Busiest:
         self._batches = 0
 
     def sample(self, hits: Column | memoryview) -> None:
-        """Sample the hits of one batch, given as one subscription id per hit."""
+        """Sample the matches of one batch of publications, given as one subscription id per match."""
         count = len(hits)
         if not count:
             return
@@ -56,14 +56,14 @@ class Busiest:
         self._total //= 2
 
     def top(self) -> list[tuple[int, int]]:
-        """Return (subscription, share of hits in parts per million) for the busiest subscriptions, busiest first."""
+        """Return (subscription, share of all matches in parts per million) for the busiest ones, busiest first."""
         total = max(self._total, 1)
         often = Counter({subscription: count for subscription, count in self._counts.items() if count >= SEEN_LEAST})
         return [(subscription, count * MILLION // total) for subscription, count in often.most_common(REPORTED)]
 
 
 class BusySubscription(NamedTuple):
-    """A subscription's hit rate, and the slot of one matcher that holds it."""
+    """A subscription's matches per second, and the number (slot) of one matcher that holds it."""
 
     subscription: int
     matcher: int
@@ -73,7 +73,7 @@ class BusySubscription(NamedTuple):
 def ranked(
     reported: Mapping[int, tuple[list[tuple[int, int]], float]], copies: Iterable[Collection[int]]
 ) -> list[BusySubscription]:
-    """Merge the matchers' reports into one list, busiest subscription first.
+    """Merge the matchers' lists of their most often matched subscriptions into one list, busiest first.
 
     Args:
         reported: For each matcher slot, its busiest subscriptions and its total hits per second.
@@ -97,7 +97,7 @@ def ranked(
 def document(
     rows: Iterable[BusySubscription], hits_per_s: float, names: Mapping[int, str], top: int, missing: Iterable[str]
 ) -> dict[str, Any]:
-    """Build the JSON reply to an operator's `busiest` request.
+    """Build the JSON reply to an operator's request for the subscriptions that match most often.
 
     Args:
         names: Client ids by client key.

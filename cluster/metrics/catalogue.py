@@ -48,11 +48,11 @@ class Metric:
     kind: Kind
     help: str
     layers: tuple[str, ...]
-    """The layers whose slices export the metric; `COORDINATOR` for a cluster-wide metric."""
+    """The layers whose processes export the metric; `COORDINATOR` for a cluster-wide metric."""
     labels: tuple[str, ...]
     unit: str
     values: Mapping[str, str]
-    """Maps each value of the last label to the key in `gauges()` that supplies the series.
+    """For each value of the metric's last label, the key under which a process reports that series in `gauges()`.
 
     If the metric has no label after `slot`, the only entry is under "". The autoscaler supplies its own label values.
     """

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 VECTOR = 32
-"""The number of values from which numpy is faster than a Python loop."""
+"""The batch size from which adding values to a histogram is faster with numpy than with a Python loop."""
 
 
 class Histogram:
@@ -54,7 +54,7 @@ class Histogram:
 
     @property
     def state(self) -> list[int]:
-        """The bucket counts followed by the rounded sum, as sent in a Report."""
+        """The bucket counts followed by the rounded sum of all values, as sent in a metric report."""
         return [*self.counts, round(self.sum)]
 
 

@@ -1,4 +1,4 @@
-"""Measure a slice's busy time and latencies, and build the Report that it sends to the coordinator.
+"""Measure a broker process's busy time and latencies, and build the metric report that it sends to the coordinator.
 
 State machines have no clock, so the shell times each event and passes the duration and the current time to `Measures`.
 Events carry the time at which publications were accepted (`Run.time_us`). Measuring costs a few hundred nanoseconds per
@@ -21,7 +21,7 @@ from cluster.metrics.histogram import Histogram
 from cluster.wire import columns
 
 Backlog = tuple[str, int, int, int]
-"""The backlog of one lane: (receiver's layer, receiver's slot, messages, bytes)."""
+"""The backlog on the link to one peer process: (receiver's layer, receiver's number, messages, bytes)."""
 
 DELAY = BY_NAME["kittiwake_notification_delay_seconds"]
 AGE = BY_NAME["kittiwake_publication_age_seconds"]
@@ -30,7 +30,7 @@ SUBSCRIBE_ACK = BY_NAME["kittiwake_subscribe_ack_seconds"]
 
 
 class Measures:
-    """The measurements of one slice or of the coordinator, reported every `interval_ms`."""
+    """Collects the load and latency metrics of one broker process, which reports them every `interval_ms`."""
 
     def __init__(self, layer: str, interval_ms: int) -> None:
         self._interval_ms = interval_ms
@@ -42,7 +42,7 @@ class Measures:
         self._messages = 0  # counts only messages that carry publications
         self._match_ns: tuple[float, float] | None = None  # min and max per publication in this interval
         self.useful_ns = 0
-        """Total busy time since the start."""
+        """The total time that this process has spent working rather than idle, in nanoseconds."""
         self.lanes: list[Backlog] = []
         self.resident_bytes = 0
         self.cpu_us = 0
@@ -53,19 +53,19 @@ class Measures:
         The state machine appends to this list, and `took` drains it.
         """
         self.busiest: Busiest | None = None
-        """The sample of hits, for a matcher only."""
+        """In a matcher, the sample that estimates which subscriptions match most often; otherwise None."""
 
     # Input from the shell
 
     def saw(self, lanes: list[Backlog], resident_bytes: int, cpu_us: int, node: tuple[int, int] | None = None) -> None:
-        """Record the current lane backlogs and resource usage. See `Report` for `node`."""
+        """Record this process's resource usage and its backlog to each peer. See `Report` for `node`."""
         self.lanes = lanes
         self.resident_bytes = resident_bytes
         self.cpu_us = cpu_us
         self.node = node
 
     def worked(self, spent_ns: int) -> None:
-        """Add busy time that belongs to no event."""
+        """Add busy time that was spent outside the handling of a state machine event."""
         self.useful_ns += spent_ns
 
     def took(self, event: Event, now_us: int, spent_ns: int, decoding_ns: int = 0) -> None:
@@ -92,7 +92,7 @@ class Measures:
             self.answered.clear()
 
     def _record_age(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
-        """Record the age of a message's publications. Samples one run in rotation, as a message can have a thousand."""
+        """Record the time since a message's publications were accepted, from one of its timestamps in rotation."""
         self._messages += 1
         if self._age is not None and message.runs:
             run = message.runs[self._messages % len(message.runs)]
@@ -123,7 +123,7 @@ class Measures:
         self._delay.add_all(ages, counts.tolist())
 
     def due(self, now_ms: int) -> bool:
-        """Return whether the next report is due. The shell then calls `saw` before `report`."""
+        """Return whether the next metric report is due. If so, call `saw` with current usage, and then `report`."""
         return self._reported_ms is None or now_ms - self._reported_ms >= self._interval_ms
 
     # Reports

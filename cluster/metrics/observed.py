@@ -13,7 +13,7 @@ from cluster.metrics.histogram import Histogram
 
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """The coordinator's latest information about one slice."""
+    """The coordinator's latest information about one broker process (slice)."""
 
     incarnation: int
     report: Report | None
@@ -26,16 +26,16 @@ class Observed:
 
     now_ms: int
     epoch: int
-    """The epoch of the current view, or 0 before the first view."""
+    """The number (epoch) of the current cluster view, or 0 before the first one."""
     sizes: Mapping[str, int]
-    """The number of slices per layer; empty before the first view."""
+    """The number of processes in each layer; empty until the cluster has formed."""
     changing: bool
-    """Whether an operation, a view change or a recovery is in progress."""
+    """Whether a scaling operation, a change of the cluster view or a failure recovery is in progress."""
     slices: Mapping[Peer, Slice]
     last_done: tuple[int, int] | None = None
-    """The number and the duration in ms of the last completed operation, if any."""
+    """The id and the duration in ms of the last completed operation, such as scaling a layer, if any."""
     partitions: tuple[tuple[int, ...], ...] = ()
-    """For each matcher partition, the slots of its serving copies. Empty means one copy per partition."""
+    """For each partition of the subscriptions, the matchers (by slot) that serve it. Empty means no replication."""
 
 
 def _histograms() -> dict[str, Histogram]:
@@ -45,7 +45,7 @@ def _histograms() -> dict[str, Histogram]:
 
 @dataclass(slots=True)
 class Ledger:
-    """Counters and durations of view changes, recoveries and operations since the coordinator process started."""
+    """Counts and durations of cluster view changes, recoveries and scaling operations since the coordinator started."""
 
     counters: Counter[str] = field(default_factory=Counter)
     histograms: dict[str, Histogram] = field(default_factory=_histograms)
@@ -53,7 +53,7 @@ class Ledger:
     def transition(
         self, phases: Mapping[str, int], groups: int, entries: int, size: int, *, committed: bool, over: bool
     ) -> None:
-        """Record a finished view change.
+        """Record the outcome, duration and migrated subscriptions of a finished change of the cluster view.
 
         Args:
             phases: Milliseconds spent in each phase.
@@ -75,7 +75,7 @@ class Ledger:
         self._durations("recovery", phases, whole=True)
 
     def operation(self, state: str) -> None:
-        """Count a finished operation by its final state: done, aborted, or merged into a later operation."""
+        """Count a finished operation, such as scaling, by its result: done, aborted, or merged into a later one."""
         self.counters[f"operations_{state}"] += 1
 
     def _durations(self, what: str, phases: Mapping[str, int], *, whole: bool) -> None:

@@ -1,4 +1,4 @@
-"""Convert a slice's counters and histograms to Prometheus series."""
+"""Convert a broker process's counters and histograms to Prometheus series."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Series(NamedTuple):
 def series_of(
     layer: str, slot: int, gauges: Mapping[str, int], histograms: Mapping[str, Sequence[int]]
 ) -> Iterator[Series]:
-    """Yield the series of a slice or of the coordinator, in catalogue order.
+    """Yield the Prometheus series of one broker process or of the coordinator, in the metric catalogue's order.
 
     `gauges` and `histograms` are as in a Report. Metrics missing from them are omitted, except the coordinator's
     counters, which are exported as 0 before their first event.

@@ -178,7 +178,7 @@ class Delivering:
 
 
 def _shared_facts(frame: Notify | NotifyValid, place: int, run: int, attributes: dict[str, Any]) -> Facts | None:
-    """Extract the facts from the attributes of a shared rule's result, which has the index `place` in the frame."""
+    """Extract the metadata (event kind, key, times) of a shared rule's result, at index `place` in the frame."""
     return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * place)[0], attributes)
 
 

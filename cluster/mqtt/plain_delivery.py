@@ -75,7 +75,7 @@ def plain_packets(
 
 @lru_cache(maxsize=8)
 def _packets(payload: bytes, numbers: tuple[int, ...], forms: tuple[_PacketForm, ...], limit: int) -> Sequence[bytes]:
-    """Encode the packets. The cache lets clients with the same subscriptions share them."""
+    """Encode a batch of publications as PUBLISH packets. Clients with equal subscriptions share the cached result."""
     try:
         publications = decode(_parts, _array_head(_ARRAY, len(numbers)) + payload)
     except CodecError:

@@ -56,7 +56,7 @@ class Receipts:
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
     def await_acknowledgement(self, packet: PublishPacket) -> None:
-        """Remember to store the acknowledgement of this message, if it is retained."""
+        """If this QoS 2 message has the retain flag, note that its acknowledgement must be persisted later."""
         if packet.retain:
             self._retained.add(packet.packet_id)
 

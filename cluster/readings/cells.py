@@ -27,7 +27,7 @@ KNOWN_MAX: Final = 200_000
 """Maximum number of distinct cells that are cached, across all columns."""
 
 MANY: Final = 256
-"""With more new cells than this, first try a bulk check that all of them are plain numbers."""
+"""If a batch has more distinct new cells than this, type inference first checks in bulk whether all are numbers."""
 
 KNOWN_LENGTH: Final = 64
 """Maximum length of a cached cell. Longer cells are cached only if they do not match their column's type."""
@@ -77,7 +77,7 @@ class Odd:
 
     text: str = ""
     reason: str = ""
-    """The problem, such as `is text in a column of numbers`; "" for an empty cell."""
+    """What is wrong with the cell, such as `is text in a column of numbers`; "" for an empty cell."""
     value: str | None = None
     """The value to publish instead, or None to omit the attribute."""
     refused: bool = False
@@ -89,16 +89,16 @@ IS_NAME: Final = "is the column's name"
 
 
 class Evidence:
-    """Counts the shapes of one column's cells, for type inference. `columns` is the table's width."""
+    """Counts one CSV column's cells by lexical form (shape), to infer its type. `columns` is the table's width."""
 
     __slots__ = ("_known", "_seen", "counts", "first")
 
     def __init__(self, columns: int = 1) -> None:
         self._known = KNOWN_MAX // columns
         self.counts: dict[str, int] = {}
-        """The number of distinct cells of each shape."""
+        """The number of distinct cells of each lexical form (shape), such as integer or decimal comma."""
         self.first: dict[str, tuple[int, str]] = {}
-        """The line number and text of the first cell of each shape."""
+        """The line number and text of the first cell of each lexical form (shape)."""
         self._seen: set[str] = set()
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
@@ -123,12 +123,12 @@ class Evidence:
             counts[shape] += 1
 
     def any(self, *shapes: str) -> int:
-        """Return the number of distinct cells that have any of these shapes."""
+        """Return the number of distinct cells that have any of these lexical forms (shapes)."""
         return sum(self.counts.get(shape, 0) for shape in shapes)
 
 
 def _plain_shape(cells: set[str]) -> str:
-    """Return the shape `whole` or `point` if all cells are plain, unambiguous numbers, and "" otherwise."""
+    """Return "whole" if all cells are plain integers, "point" if they are numbers with decimal points, or else ""."""
     text = "\n".join(cells)
     if not text.isascii() or text.encode().translate(None, b"0123456789.-\n") or _PADDED.search("\n" + text):
         return ""
@@ -147,7 +147,7 @@ def _typed(cell: str) -> str:
 
 
 def shape_of(cell: str) -> str:
-    """Classify a cell: a group name of _SHAPE, `empty`, `missing`, `huge`, `word`, or `mixed` (text with digits)."""
+    """Return a cell's lexical form: a group name of _SHAPE, `empty`, `missing`, `huge`, `word` or `mixed`."""
     if cell.isdecimal() and cell[0] != "0" and len(cell) < 19 and cell.isascii():
         return "whole"
     cell = cell.strip()
@@ -175,7 +175,7 @@ CODES = ("padded", "code", "huge")
 
 
 def kind_of(evidence: Evidence) -> ColumnKind:
-    """Infer a column's type from the shapes of its cells.
+    """Infer a CSV column's type (number, bool or text) from the lexical forms of its cells.
 
     A column of integers is text if it contains a code such as `0002`, or at least as many words as numbers. A column
     with decimals is numeric even if some cells are words, such as `fault` from a broken sensor.
@@ -221,7 +221,7 @@ class Column(dict[str, Value | Odd]):
             self.gaps.clear()
 
     def read(self, cells: Sequence[str]) -> list[Value | Odd]:
-        """Parse a batch of cells. Empty cells give EMPTY, and invalid ones an Odd."""
+        """Parse a batch of cells. An empty cell gives EMPTY, and an invalid one an `Odd` with the reason."""
         plain = self._read_plain(cells) if self._many else None
         return list(map(self.__getitem__, cells)) if plain is None else plain
 
@@ -274,7 +274,7 @@ class Column(dict[str, Value | Odd]):
 
 
 def number_of(text: str, decimal: str) -> Value | Odd:
-    """Parse a cell of a numeric column with the given decimal mark. Return an Odd if it is not a valid number."""
+    """Parse a cell of a numeric column with the given decimal mark. If it is invalid, return the reason as an `Odd`."""
     plain = text
     if decimal != "." or not text.isascii() or "," in text or "'" in text:
         plain = _typed(text)

@@ -142,7 +142,7 @@ class Blocks:
         return 0.0 if self._disk is None or self._disk.closed else min(1.0, self._disk.tell() / self._size)
 
     def __iter__(self) -> Iterator[str]:
-        """Yield blocks that end at a line break, except perhaps the last. A corrupt file raises one of DAMAGED."""
+        """Yield text blocks that end at a line break, except perhaps the last. Errors from a corrupt file propagate."""
         pieces: list[str] = []  # fragments of the current, incomplete line
         length = 0
         skipping = False  # the current line is too long, so discard the rest of it

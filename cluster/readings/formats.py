@@ -56,7 +56,7 @@ def _guess(path: Path) -> str:
 
 
 def _begins_with(path: Path) -> bytes:
-    """Return the first 64 bytes without consuming them."""
+    """Return the first 64 bytes of a file or of standard input, without consuming them."""
     if str(path) == STDIN:
         stdin = sys.stdin.buffer
         if isinstance(stdin, io.BufferedReader):

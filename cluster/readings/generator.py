@@ -187,7 +187,7 @@ def _cycle(time: int, weather: _Weather) -> _Cycle:
 
 
 def _measure(one: _Series, cycle: _Cycle, weather: _Weather, rng: random.Random) -> float:
-    """Advance the series' noise by one hour, and return the measured value."""
+    """Return the next hour's synthetic value for one quantity at one station, and advance its random noise."""
     noise = one.noise = _MEMORY * one.noise + rng.gauss(0, 0.16)
     spread = math.exp(noise)
     load = one.emission * cycle.traffic * cycle.dilution

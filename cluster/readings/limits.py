@@ -30,7 +30,7 @@ DEFAULT_PATHS = (ROOT / "kittiwake" / "configs" / "limits.yaml", ROOT / "configs
 
 
 class Coverage(Settings, frozen=True):
-    """The minimum fraction of hours with data that a mean needs. Other means are omitted or marked incomplete."""
+    """The minimum fraction of a period's hours that need data. A mean with less is omitted or marked incomplete."""
 
     eight_hours: Share = 0.75
     day: Share = 0.75
@@ -50,9 +50,9 @@ class Limit(Settings, frozen=True):
     unit: Name
     """The unit of both `value` and the readings. Units are not converted."""
     allowed: Annotated[int, Meta(ge=0)] = 0
-    """The number of exceedances permitted per calendar year (days, for eight_hours)."""
+    """How often per calendar year the limit may be exceeded. For an eight-hour mean, this counts days."""
     consecutive: Annotated[int, Meta(ge=1, le=24)] = 1
-    """The number of consecutive hours that count as one exceedance; above 1 only for alert thresholds."""
+    """How many consecutive hours above the limit count as one exceedance; above 1 only for alert thresholds."""
     note: str = ""
 
 

@@ -52,7 +52,7 @@ QUANTITIES: dict[int, tuple[str, str]] = {
     43: ("methane", "mg/m³"),
     44: ("non_methane_hydrocarbons", "mg/m³"),
 }
-"""The attribute name and unit for each of Madrid's magnitude codes."""
+"""The attribute name and unit for each pollutant code (MAGNITUD) in Madrid's files."""
 
 KEY_COLUMNS = ("ESTACION", "MAGNITUD", "ANO", "MES", "DIA")
 HOUR_COLUMNS = tuple(f"H{hour:02}" for hour in range(1, 25))
@@ -92,7 +92,7 @@ class Station:
 
 @dataclass(frozen=True, slots=True)
 class _Columns:
-    """The column layout of a data file, taken from its header. Spreadsheets may have replaced the city's semicolons."""
+    """The column positions and separator of one of Madrid's data files, taken from its header."""
 
     separator: str
     count: int
@@ -215,7 +215,7 @@ class MadridYear:
 
 
 def _key(fields: tuple[str, ...], stations: dict[int, Station]) -> tuple[int, int, date]:
-    """Parse a row's (station, magnitude, day). Raises ValueError with the reason if they are invalid."""
+    """Parse a row's (station, pollutant code, day). Raises ValueError with the reason if they are invalid."""
     try:
         station, magnitude, year, month, day = map(int, fields)
     except ValueError:

@@ -43,7 +43,7 @@ class Trouble:
 
 @dataclass(slots=True)
 class Note:
-    """A warning that data was published differently than the file suggests, with its first line and a count."""
+    """A warning that some input was altered or omitted when published, with its first line and a count."""
 
     file: str
     line: int
@@ -62,21 +62,21 @@ class ReadingsReport:
     rows: int = 0
     """Data rows read, including unusable ones. Headers and empty lines do not count."""
     values: int = 0
-    """Measured values in those rows; one per row for formats without validity flags."""
+    """The measured values in the rows read, valid or not. CSV and JSON Lines count one per row."""
     valid: int = 0
     """Values that are finite and not flagged as invalid. Each becomes one publication."""
     published: int = 0
-    """Publications yielded so far. This can be less than `valid` until the pass completes."""
+    """Publications yielded so far. Until the source is read to its end, this can be less than `valid`."""
     unused_rows: int = 0
     """Rows that yielded no publication."""
     trouble_count: int = 0
     """The total number of problems, including those not listed in `troubles`."""
     faults: int = 0
-    """Problems caused by malformed input. A row whose values the source flags as invalid is not a fault."""
+    """The number of problems caused by malformed input, as opposed to values that the file flags as invalid."""
     troubles: list[Trouble] = field(default_factory=list)
     """The first TROUBLES_KEPT problems, in the order found."""
     notes: dict[str, Note] = field(default_factory=dict)
-    """One warning for each kind of data that was published differently than the file suggests."""
+    """One warning for each way in which input was altered or omitted when published, such as dropped lists."""
 
     def trouble(self, file: str, line: int, reason: str, *, unused_row: bool = False, fault: bool = True) -> None:
         self.trouble_count += 1

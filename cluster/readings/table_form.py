@@ -55,7 +55,7 @@ _UNITS: Final = frozenset(
 _SIGNED = re.compile(r".*[%‰°²³µμΩ].*|[A-Za-z]+/[A-Za-z]+\d?|[A-Za-z /]+[-^]-?\d")
 
 _LOGGERS: Final = {"TOA5": 4, "TOACI1": 2}
-"""The number of header lines in Campbell Scientific logger files, by first field. Their column names are on line 2."""
+"""The header lines in a Campbell Scientific logger file, by the format name that starts it. Line 2 has the names."""
 
 Row = tuple[int, list[str]]
 """A CSV row: the number of the line on which it ends, and its fields."""
@@ -88,7 +88,7 @@ class TableForm:
     notes: list[str] = field(default_factory=list)
     """Descriptions of detection results that may surprise the user."""
     usual: str = ","
-    """The separator implied by the file extension, which the description does not mention."""
+    """The separator that the file extension implies. `str()` names the actual separator only if it differs."""
 
     def __str__(self) -> str:
         """Describe the format, such as `semicolons, decimal commas, names in line 4`; "" for plain CSV."""
@@ -189,7 +189,7 @@ def _rows(text: str, separator: str, most: int, line: int = 0) -> list[Row]:
 
 
 def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, int]:
-    """Return the indexes in `head` of the header row and of the first data row."""
+    """Return the indexes of the header row and of the first data row among the file's first rows (`head`)."""
     if options.names_in_line is not None:
         for place, (line, _) in enumerate(head):
             if line == options.names_in_line:
@@ -237,7 +237,7 @@ def _is_number(cell: str) -> bool:
 
 
 def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
-    """Return whether a row is data: its numeric columns contain at least one number, and otherwise only gaps.
+    """Return whether a row is data, not a header: its numeric columns hold a number or nothing, and not all nothing.
 
     `digits` are the columns that usually contain digits, such as dates and codes. A row with only words in those is not
     data.
@@ -256,7 +256,7 @@ def _is_names(row: list[str], usual: int) -> bool:
 
 
 def _without_names(head: list[Row], first: int, source: str) -> int:
-    """Find the header's index when no full row precedes the first data row. Raises ReadingsError if there is none.
+    """Return the header's index when no full-width row precedes the data. Raises ReadingsError if there is none.
 
     The apparent data row is itself the header if it mixes words with years or small numbers: `station,2025,2026`.
     """
@@ -334,7 +334,7 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
 
 
 def _gather(text: str, separator: str, after: int, skipped: int, columns: list[str | None]) -> list[Evidence]:
-    """Count the cell shapes of each column, over the complete rows after line `after`.
+    """Count each column's cells by lexical form, for type inference, over the complete rows after line `after`.
 
     `skipped` is the number of lines before `text`.
     """
@@ -361,8 +361,8 @@ def _gather(text: str, separator: str, after: int, skipped: int, columns: list[s
 
 
 def _quoted_codes(text: str, separator: str, width: int, evidence: list[Evidence]) -> set[int]:
-    """Return the indexes of integer columns that are quoted although the file's other numbers are not: they are
-    codes.
+    """Return the indexes of integer columns to read as text (codes), because they are quoted while the file's other
+    numbers are not.
     """
     lines = list(islice(lines_of(text[:BLOCK_BYTES]), 1, HEAD_ROWS))
     if not any('"' in line for line in lines):
@@ -386,7 +386,7 @@ def _decide(
     options: TableOptions,
     source: str,
 ) -> None:
-    """Add the typed columns to `form`. `codes` are the indexes of numeric-looking columns to read as text."""
+    """Choose each column's type and decimal mark, and add it to `form`. The columns in `codes` are read as text."""
     signs = ["".join(sign for sign, shapes in ((".", POINT), (",", COMMA)) if one.any(*shapes)) for one in evidence]
     kinds = [
         ColumnKind.TEXT if name in options.text or place in codes else kind_of(one)

@@ -82,7 +82,7 @@ class Times:
     order: Order | None = None
     """The day-month order, if the source has dates that need one."""
     form: str = ""
-    """The format, as named by `form_of`."""
+    """The timestamp format: "text", "seconds", "milliseconds", "microseconds" or "nanoseconds"."""
     ascending: bool = True
     """Whether the timestamps never decrease."""
     first: float = math.inf

@@ -60,7 +60,7 @@ _decode = msgspec.json.Decoder(_Document).decode
 
 
 def check_hook(hook: Hook) -> None:
-    """Raise ConfigError if the hook's settings are invalid, or would send passwords unencrypted to another host."""
+    """Raise ConfigError if the login service's settings are invalid, or would expose passwords on the network."""
     try:
         parts = urlsplit(hook.url)
         host, _ = parts.hostname or "", parts.port

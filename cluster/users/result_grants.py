@@ -147,7 +147,7 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 
 
 def _can_be_key(atoms: Conjunction) -> bool:
-    """Return whether the conjunction can grant results by key. Key attributes are never absent, null or reserved."""
+    """Return whether a rule's grouping key could satisfy this conjunction. Keys are never absent, null or reserved."""
     tested = _tested(atoms)
     needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
     return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)
